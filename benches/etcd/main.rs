@@ -78,7 +78,7 @@ async fn main() -> Result<()> {
 /// Returns the CPU time that a process has used, in clock ticks.
 fn ticks(process: &str) -> Result<u64> {
     let stat = fs::read_to_string(format!("/proc/{process}/stat"))?;
-    // The name of the program stands in brackets, and may contain spaces.
+    // The name of the binary stands in brackets, and may contain spaces.
     let (_, fields) = stat.rsplit_once(") ").ok_or("a stat file without a name")?;
     let used = fields.split(' ').skip(11).take(2).map(str::parse::<u64>);
     Ok(used.sum::<std::result::Result<_, _>>()?)

@@ -70,7 +70,7 @@ pub(crate) async fn connect(
     Ok(core)
 }
 
-/// Draws the seed of a client. It must be unique, because it makes the operation ids unique.
+/// Generates the seed of a client. It must be unique, because it makes the operation ids unique.
 fn random_seed() -> Result<u64, ConnectError> {
     let mut seed = [0; 8];
     let filled = provider().secure_random.fill(&mut seed);

@@ -1,4 +1,4 @@
-//! Deprecated names, with which programs of earlier releases still compile.
+//! Deprecated names, with which applications of earlier releases still compile.
 
 use std::time::Duration;
 

@@ -76,7 +76,7 @@ pub struct InDoubt {
     pub keyspace: KeyspaceId,
     /// Key of the write.
     pub key: Key,
-    /// Id of the write. Zero if a node drew it.
+    /// Id of the write. Zero if the coordinator generated the id.
     pub op_id: OpId,
 }
 
@@ -222,8 +222,7 @@ pub enum ConnectError {
     /// The client could not open a UDP socket.
     #[error("cannot open a UDP socket: {0}")]
     Socket(#[source] io::Error),
-    /// The node does not have a certificate of the cluster's authority, or does not speak this
-    /// protocol.
+    /// The node does not have a certificate of the cluster's CA, or does not speak this protocol.
     #[error("{address} is not a node of this cluster: {reason}")]
     Untrusted {
         /// Address of the node.

@@ -14,7 +14,7 @@
 //! ```
 //!
 //! [`Client::from_context`] connects to any other cluster. Keys and values can be text, bytes,
-//! numbers or [`Json`]. If a node does not answer, the client goes on with another one, and never
+//! numbers or [`Json`]. If a node does not answer, the client fails over to another one, and never
 //! applies a write twice.
 //!
 //! # Patterns
@@ -42,9 +42,9 @@
 //! ```
 //!
 //! **A lock.** Its lease is renewed for as long as the [`Lock`] lives. A paused holder may wake up
-//! after its lease has ended, and still write. A fencing token prevents that. It is higher for each
-//! later holder. It is stored with the protected data, and writes with a lower one are refused. An
-//! [`Election`] is a lock that tells others who holds it.
+//! after its lease has expired, and still write. A fencing token prevents that. It is higher for
+//! each later holder. It is stored with the protected data, and writes with a lower one are
+//! refused. An [`Election`] is a lock that tells others who holds it.
 //!
 //! ```no_run
 //! # use dunlin_client::{Client, Error, Json, Stamp};
@@ -100,8 +100,8 @@
 //! # }
 //! ```
 //!
-//! **Retries and unknown outcomes.** The client tries again by itself, until the time limit. After
-//! an error, a read can simply be sent again. So can a write, unless the error is
+//! **Retries and unknown outcomes.** The client tries again automatically, until the time limit.
+//! After an error, a read can simply be sent again. So can a write, unless the error is
 //! [`Error::Indefinite`]: then it may still take effect. [`Write::settle`] finds out, and always
 //! ends.
 //!
@@ -119,8 +119,8 @@
 //! **Cancellation.** Dropping a write's future, as `tokio::time::timeout` and `select!` do, leaves
 //! the write in doubt. See [`Write`](Write#cancel-safety).
 //!
-//! **Traces.** [`in_trace`] makes requests part of an OpenTelemetry trace, which the nodes go on
-//! with.
+//! **Traces.** [`in_trace`] makes requests part of an OpenTelemetry trace, which the nodes
+//! continue.
 //!
 //! # In a simulator
 //!

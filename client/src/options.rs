@@ -48,9 +48,9 @@ pub struct Options {
     /// Largest UDP payload to try, at least 1,200 bytes. More than 1,452 helps only on loopback,
     /// and connections stall above 6,500.
     pub max_mtu: u16,
-    /// Maximum number of request bytes under way. Further requests wait. For a node that hangs, the
-    /// client may hold as much again, of requests that were given up. Uploads of large values count
-    /// by themselves, and may take as much.
+    /// Maximum number of request bytes in flight. Further requests wait. For a node that hangs, the
+    /// client may hold as much again, of requests that were given up. Uploads of large values are
+    /// counted separately, and may take as much.
     pub max_bytes_in_flight: u32,
     /// Length of the chunks into which large values are cut, from 1 KiB to 1 MiB. Tests use short
     /// ones. Values that are shorter than a chunk, and have at most 256 KiB, are sent whole.
@@ -58,8 +58,8 @@ pub struct Options {
     /// Largest value in bytes that [`Client::get`](crate::Client::get) returns. There is
     /// [`Client::get_stream`](crate::Client::get_stream) for larger ones.
     pub max_get_len: u64,
-    /// Seed of the client's id and pauses, for simulations: the same seed gives the same requests.
-    /// `None` draws a random one.
+    /// Seed of the client's id and backoffs, for simulations: the same seed gives the same
+    /// requests. `None` picks a random one.
     pub seed: Option<u64>,
     /// Learns about each operation of the client.
     pub observer: Option<Arc<dyn Observer>>,

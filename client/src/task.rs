@@ -1,4 +1,4 @@
-//! `Task`: a request that goes on while nobody waits for it.
+//! `Task`: a request that runs while nobody waits for it.
 
 use std::future::Future;
 use std::pin::Pin;

@@ -11,9 +11,9 @@ tokio::task_local! {
 
 /// Awaits `work`, and makes all its reads, writes and scans part of a distributed trace.
 ///
-/// Nodes that export traces then report their spans as children of `parent`. With `None`, they
-/// sample the requests by themselves. Tasks that `work` spawns are not part of the trace, unless
-/// they get [`current_trace`].
+/// Nodes that export traces then report their spans as children of `parent`. With `None`, they make
+/// their own sampling decision. Tasks that `work` spawns are not part of the trace, unless they get
+/// [`current_trace`].
 ///
 /// ```no_run
 /// # async fn example(client: dunlin_client::Client) -> Result<(), Box<dyn std::error::Error>> {
@@ -44,7 +44,7 @@ pub(crate) fn inherit<F: Future>(future: F) -> InTrace<F> {
     in_trace(current_trace(), future)
 }
 
-/// Appends the frame that `write` writes, behind one with the present trace if there is one and the
+/// Appends the frame that `write` writes, after one with the present trace if there is one and the
 /// connection's version has such frames.
 pub(crate) fn write_traced(
     out: &mut Outgoing,

@@ -501,7 +501,7 @@ mod tests {
             let after = more.replicas(a, partition).expect("placed");
             assert_eq!((&after.old, after.number), (&before.old, more.epoch));
             assert_eq!(after.target().len(), 5);
-            // Those that hold the partition go on with what they have.
+            // Those that hold the partition continue with what they have.
             let mut stay = before.old.iter();
             assert!(stay.all(|holder| after.target().contains(holder)));
         }

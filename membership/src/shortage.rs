@@ -15,12 +15,12 @@ pub struct Shortage {
     pub keyspaces: Vec<String>,
     /// The number of partitions without a quorum.
     pub partitions: usize,
-    /// How many of them get none by themselves.
+    /// How many of them get none on their own.
     pub stuck: usize,
     /// How many of them may lose writes that a quorum confirmed, if the members never come back.
     pub at_risk: usize,
     /// The number of other partitions that cannot move, because writes that a region has confirmed
-    /// by itself may be only on those members. They count as stuck, too.
+    /// on its own may be only on those members. They count as stuck, too.
     pub stranded: usize,
     /// The members that these partitions lack.
     pub down: BTreeSet<NodeId>,
@@ -82,7 +82,7 @@ fn lacks_sources(
 }
 
 /// Whether a partition has a quorum without the members `gone`, and loses no write that a quorum
-/// confirmed. `is_there` names the members that are alive and sound.
+/// confirmed. `is_there` names the members that are alive and healthy.
 pub fn can_do_without(
     replicas: &Replicas,
     gone: &[NodeId],

@@ -27,7 +27,7 @@ pub enum TopologyError {
     /// The bytes cannot be decoded.
     #[error("the bytes are not a topology: {0}")]
     Malformed(#[from] rmp_serde::decode::Error),
-    /// There are bytes behind the topology.
+    /// There are bytes after the topology.
     #[error("a topology has {trailing} bytes too many")]
     Trailing {
         /// The number of these bytes.
@@ -39,13 +39,13 @@ pub enum TopologyError {
     /// The topology uses more than its version has.
     #[error(transparent)]
     Premature(#[from] NeedsFinish),
-    /// The cluster has a version that this program does not know.
+    /// The cluster has a version that this binary does not know.
     #[error(
         "the cluster has version {0}, and this release knows versions up to {newest}: use a newer release",
         newest = Version::NEWEST
     )]
     Newer(Version),
-    /// The topology has a field that this program would drop.
+    /// The topology has a field that this binary would drop.
     #[error("this release does not know the field {0:?} of the topology: use a newer release")]
     UnknownField(String),
 }

@@ -1,4 +1,4 @@
-//! Integration tests of the node and of the program.
+//! Integration tests of the node and of the binary.
 
 #[path = "node/access.rs"]
 mod access;

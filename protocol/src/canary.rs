@@ -31,15 +31,15 @@ pub enum Canary {
     SessionIgnoresVersion,
     /// The change feed leaves out deletions.
     FeedSkipsTombstones,
-    /// The change feed goes on from a cut although deletions were collected since.
+    /// The change feed resumes from a cut although deletions were collected since.
     FeedNeverResets,
-    /// A reader of the change feed goes on at another replica with what changes from then on.
+    /// A reader of the change feed resumes at another replica with what changes from then on.
     ReaderTakesOverLate,
     /// A read joins a round of its key that has sent its requests.
     ReadJoinsLate,
     /// A batch answers a read although the replicas differ.
     BatchIgnoresStamps,
-    /// One keyspace or key may take all the room of a node.
+    /// One keyspace or key may take all the capacity of a node.
     RoomIsNotShared,
     /// The old replicas of a partition without a majority shrink to the survivors.
     HalfIsEnough,

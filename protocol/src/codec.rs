@@ -39,7 +39,7 @@ pub enum DecodeError {
         /// The cause.
         source: rmp_serde::decode::Error,
     },
-    /// There are bytes behind the message.
+    /// There are bytes after the message.
     #[error("a {opcode:?} message has {trailing} bytes too many")]
     Trailing {
         /// The kind of message.

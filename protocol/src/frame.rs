@@ -26,7 +26,7 @@ pub struct FrameHeader {
 
 /// Length of a header in bytes.
 pub const HEADER_LEN: usize = 16;
-/// Maximum length of a body in bytes. A view can carry a record and a pending of 1 MiB each.
+/// Maximum length of a body in bytes. A view can carry a record and a proposal of 1 MiB each.
 pub const MAX_BODY_LEN: usize = 4 << 20;
 
 /// Frames above this size in bytes take the memory that they were read to with them. Otherwise an
@@ -115,7 +115,7 @@ pub fn frame_len(input: &[u8]) -> Result<Option<usize>, FrameError> {
 }
 
 /// Takes the first frame from `input`, or returns `None` if it is not complete yet. In that case
-/// this reserves room for the rest, so a stream needs little more than [`MAX_BODY_LEN`] bytes of
+/// this reserves space for the rest, so a stream needs little more than [`MAX_BODY_LEN`] bytes of
 /// memory.
 pub fn read_frame(input: &mut BytesMut) -> Result<Option<Frame>, FrameError> {
     let frame = read_frame_of(Version::NEWEST, input)?.transpose();
@@ -132,7 +132,7 @@ pub fn read_frame_of(
         return Ok(None);
     };
     if input.len() < len {
-        // Without room for the beginning of the next frame, that would move a large one.
+        // Without space for the beginning of the next frame, that would move a large one.
         input.reserve(len - input.len() + READ_AHEAD.min(len));
         return Ok(None);
     }

@@ -105,15 +105,15 @@ wide_id!(
     ClusterId
 );
 wide_id!(
-    /// The id of a data directory, drawn at random when the directory is made. A node that lost its
-    /// directory has lost its promises, too. It comes back with another id, and so does not pass
-    /// for the member that it was (docs/protocol.md 2.4). 0 means that the id is not known.
+    /// The id of a data directory, generated at random when the directory is made. A node that lost
+    /// its directory has lost its promises, too. It comes back with another id, and so does not
+    /// pass for the member that it was (docs/protocol.md 2.4). 0 means that the id is not known.
     DataId
 );
 
 wide_id!(
-    /// The id of an upload of a large value, which a client draws at random. An interrupted upload
-    /// goes on under the same id.
+    /// The id of an upload of a large value, which a client generates at random. An interrupted
+    /// upload resumes under the same id.
     UploadId
 );
 

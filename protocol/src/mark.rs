@@ -21,7 +21,7 @@ macro_rules! marks {
 }
 
 marks! {
-    /// A node refused an operation because too many were under way.
+    /// A node refused an operation because too many were in flight.
     TooManyOperations,
     /// A replica refused a request because too many answers waited for its log.
     TooManyAnswers,
@@ -87,11 +87,11 @@ marks! {
     ProposerBacksOff,
     /// A coordinator handed a serial operation to the node on which those on its key meet.
     HandedOver,
-    /// A coordinator went on with an operation because the node that had it stayed silent.
+    /// A coordinator continued with an operation because the node that had it stayed silent.
     TakenOver,
     /// A client sent an operation again that may have taken effect.
     SentAgain,
-    /// A client let the coordinator draw the operation id.
+    /// A client let the coordinator generate the operation id.
     CoordinatorDraws,
     /// A late answer to an attempt that the client had given up ended the operation.
     LateAnswerCounts,
@@ -149,7 +149,7 @@ marks! {
     CursorsMerged,
     /// Catch-up left some watermarks to a later step.
     WatermarksSliced,
-    /// A replica had a key settled whose pending was abandoned.
+    /// A replica had a key settled whose pending proposal was abandoned.
     PendingSettled,
     /// A tombstone, a stub or a promise was dropped from all replicas.
     KeyCollected,

@@ -82,7 +82,7 @@ pub struct Operation {
     pub key: Key,
     /// The consistency level, or `None` for the default of the keyspace.
     pub level: Option<Level>,
-    /// The operation id, or zero to let the coordinator draw one.
+    /// The operation id, or zero to let the coordinator generate one.
     pub op_id: OpId,
     /// Whether an earlier attempt may take effect, which makes some answers more careful (P4, P5).
     pub tried: bool,

@@ -102,7 +102,7 @@ impl PartitionSet {
 
     /// Encodes it as ranges or as a bitmap, whichever is shorter.
     pub fn encode(&self) -> Bytes {
-        // A bit of these words is set where a range begins, and behind its end.
+        // A bit of these words is set where a range begins, and after its end.
         let before = [0].iter().chain(&self.words);
         let edges = self.words.iter().chain(&[0]).zip(before);
         let edges = edges.map(|(word, before)| word ^ (word << 1 | before >> 63));

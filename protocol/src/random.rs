@@ -3,7 +3,7 @@
 /// SplitMix64 (Steele, Lea, Flood 2014): a small random number generator. Unlike those of
 /// libraries, it gives the same numbers in every release, so a seed always names the same run.
 ///
-/// It is good enough to spread pauses and to choose members, and must not be used for secrets.
+/// It is good enough to spread backoffs and to choose members, and must not be used for secrets.
 #[derive(Clone, Debug)]
 pub struct SplitMix(u64);
 

@@ -11,7 +11,7 @@ use crate::time::{Millis, Times};
 
 /// The tokens of HTTP clients.
 pub const TOKENS: &[u8] = b"tokens";
-/// The authority with which the cluster issues certificates, and its key.
+/// The CA with which the cluster issues certificates, and its key.
 pub const ISSUER: &[u8] = b"issuer";
 /// The open invitations to join.
 pub const INVITATIONS: &[u8] = b"invitations";

@@ -82,7 +82,7 @@ impl Tokens {
     /// generator of cryptographic random numbers.
     ///
     /// # Errors
-    /// Fails if the name is not valid, or taken by a token that has not ended.
+    /// Fails if the name is not valid, or taken by a token that has not expired.
     pub fn create(
         &mut self,
         name: &str,
@@ -128,7 +128,7 @@ impl Tokens {
 }
 
 impl Token {
-    /// Returns whether the token has ended.
+    /// Returns whether the token has expired.
     pub fn has_ended(&self, now: Millis) -> bool {
         self.ends_at.is_some() && self.ends_at <= now
     }
@@ -177,7 +177,7 @@ mod tests {
         }
         assert!(Tokens::from_bytes(b"garbage").is_err());
 
-        // A new token takes the place of one that has ended.
+        // A new token takes the place of one that has expired.
         let again = tokens.create("short", [4; 32], Rights::default(), Millis(9), Millis::NONE);
         assert!(again.is_ok() && tokens.0.len() == 2);
     }

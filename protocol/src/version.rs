@@ -1,4 +1,4 @@
-//! `Version`: what a program can read and write, on the wire and on the disk.
+//! `Version`: what a binary can read and write, on the wire and on the disk.
 
 use std::fmt;
 
@@ -11,9 +11,9 @@ use serde::{Deserialize, Serialize};
 pub struct Version(pub u16);
 
 impl Version {
-    /// The oldest version that this program supports.
+    /// The oldest version that this binary supports.
     pub const OLDEST: Self = Self(1);
-    /// The newest version that this program supports.
+    /// The newest version that this binary supports.
     pub const NEWEST: Self = Self(4);
 
     /// The version that brought the [`Extension`](crate::Extension) of a topology.

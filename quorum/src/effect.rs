@@ -7,7 +7,7 @@ use dunlin_protocol::register::RegisterRequest;
 #[must_use]
 pub enum Effect<Ending, Request = RegisterRequest> {
     /// Send a request to a replica and hand its answer back. A machine needs only the answer to its
-    /// latest request to a replica, so a new request replaces one that is still under way.
+    /// latest request to a replica, so a new request replaces one that is still in flight.
     Send {
         /// The replica's number.
         replica: usize,

@@ -32,7 +32,7 @@ pub enum Goal {
     Keys {
         /// The order of the keys.
         direction: Direction,
-        /// The key behind which the page begins, or `None` to begin with the range.
+        /// The key after which the page begins, or `None` to begin with the range.
         after: Option<Key>,
         /// Maximum number of items, at least 1.
         limit: u32,
@@ -71,7 +71,7 @@ pub enum GatherEnding {
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[must_use]
 pub enum GatherEffect {
-    /// Send a request, and hand its answer back. Several may be under way to one source.
+    /// Send a request, and hand its answer back. Several may be in flight to one source.
     Send {
         /// The number of the request. These count up from 0.
         request: usize,

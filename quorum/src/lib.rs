@@ -3,9 +3,9 @@
 //!
 //! Each operation is a state machine of its own: a [`Write`], a [`Read`] or a [`Scan`]. Its driver
 //! hands it answers and the time, and carries out the [`Effect`]s that it asks for. If only a
-//! proposer can decide the operation, the machine ends with `GoSerial`, and the driver goes on with
-//! a proposer. A [`PartitionCopy`] brings a partition to a new replica, and a [`Gathering`] sorts
-//! or counts the keys of many partitions.
+//! proposer can decide the operation, the machine ends with `GoSerial`, and the driver continues
+//! with a proposer. A [`PartitionCopy`] brings a partition to a new replica, and a [`Gathering`]
+//! sorts or counts the keys of many partitions.
 //!
 //! The machines do no I/O and own no clock. They know nothing of nodes, epochs and connections: a
 //! replica is a number, its place in the partition's preference list.

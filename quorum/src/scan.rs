@@ -26,7 +26,7 @@ pub struct ScanPlan {
     pub want_value: bool,
     /// The time at which plain records are judged to have expired or not.
     pub wall: Millis,
-    /// The key behind which the page begins, or `None` to begin with the range.
+    /// The key after which the page begins, or `None` to begin with the range.
     pub after: Option<Place>,
     /// Maximum number of items in the page. 0 counts as 1.
     pub limit: u32,
@@ -37,7 +37,7 @@ pub struct ScanPlan {
 /// What a [`Scan`] asks a replica for.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct PageRequest {
-    /// The key behind which the page begins, or `None` to begin with the range.
+    /// The key after which the page begins, or `None` to begin with the range.
     pub after: Option<Place>,
     /// Maximum number of entries.
     pub limit: u32,
@@ -76,7 +76,7 @@ pub enum ScanEnding {
     Page {
         /// The items in the order of partition and key.
         items: Vec<ScanItem>,
-        /// The last place that the page covers. The next page begins behind it. `None` if the page
+        /// The last place that the page covers. The next page begins after it. `None` if the page
         /// covers the rest of the range.
         complete_upto: Option<Place>,
     },

@@ -5,9 +5,9 @@ use dunlin_protocol::{Ballot, Content, Quorums, Record, RecordHead, Stamp};
 
 use crate::target::Target;
 
-/// Returns the newest record in the views, which need not be a quorum. It leaves out pendings that
-/// are not known to be chosen. A read below a quorum answers with this record, and repair copies it
-/// (docs/protocol.md 2.2 and 2.6).
+/// Returns the newest record in the views, which need not be a quorum. It leaves out pending
+/// proposals that are not known to be chosen. A read below a quorum answers with this record, and
+/// repair copies it (docs/protocol.md 2.2 and 2.6).
 ///
 /// # Panics
 /// If there is no view.
@@ -31,9 +31,9 @@ pub(crate) fn newest_settled(views: &[(usize, View)], quorums: &Quorums) -> Curr
     combine(&records, quorums).current
 }
 
-/// Whether a read of a local majority must not leave out the pending that the views show. That is
-/// so while a region stops deciding alone: it has acknowledged writes without waiting for their
-/// Commits (docs/protocol.md 2.10).
+/// Whether a read of a local majority must not leave out the pending proposal that the views show.
+/// That is so while a region stops deciding alone: it has acknowledged writes without waiting for
+/// their Commits (docs/protocol.md 2.10).
 pub(crate) fn needs_proposer(views: &[(usize, View)], target: &Target) -> bool {
     let region = target.local_majority();
     region.is_some_and(|region| target.quorums.was_decided_in(region)) && {
@@ -42,7 +42,7 @@ pub(crate) fn needs_proposer(views: &[(usize, View)], target: &Target) -> bool {
     }
 }
 
-/// Returns the record or pending with this stamp, if the view shows it and it is no stub.
+/// Returns the record or pending proposal with this stamp, if the view shows it and it is no stub.
 pub(crate) fn value_at(view: &View, stamp: Stamp) -> Option<&RecordView> {
     view.records()
         .find(|record| record.head.stamp == stamp && !record.head.is_stub())

@@ -21,7 +21,7 @@ pub enum WriteEnding {
         /// How many replicas confirmed.
         got: usize,
     },
-    /// The key is serial. Go on as an unconditional serial write with the same operation id.
+    /// The key is serial. Continue as an unconditional serial write with the same operation id.
     GoSerial {
         /// Whether a replica stored the record, or may have. The serial write then counts as tried.
         /// If it is not tried and the key may have forgotten the operation, the client can safely
@@ -253,7 +253,7 @@ impl Write {
         }
     }
 
-    /// Goes on serially. If no replica stored the record so far, this waits for the remaining
+    /// Continues serially. If no replica stored the record so far, this waits for the remaining
     /// answers, because they tell whether the write was tried.
     fn go_serial(&mut self, now: Tick) {
         let tried = self.resend || self.may_be_stored;

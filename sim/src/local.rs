@@ -138,7 +138,7 @@ impl Local {
         Client::connect(self.options()).await
     }
 
-    /// Returns the options with which clients connect, for code that connects by itself.
+    /// Returns the options with which clients connect, for code that connects directly.
     pub fn options(&self) -> Options {
         self.options.clone()
     }

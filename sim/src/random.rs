@@ -7,8 +7,8 @@ use dunlin_protocol::SplitMix;
 /// xoshiro256++ (Blackman and Vigna 2019), seeded by SplitMix64. It is small, and its numbers never
 /// change, so a seed always means the same run.
 ///
-/// Each part of the simulation (network, faults, workload and so on) draws from a
-/// [fork](Self::fork) of its own. So a change to one of them does not change what the others draw.
+/// Each part of the simulation (network, faults, workload and so on) uses a [fork](Self::fork) of
+/// its own. So a change to one of them does not change the numbers that the others get.
 #[derive(Clone, Debug)]
 pub(crate) struct Random {
     state: [u64; 4],

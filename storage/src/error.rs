@@ -185,7 +185,7 @@ pub enum OpenError {
         #[source]
         source: io::Error,
     },
-    /// A file has a newer format. This program is too old for the directory.
+    /// A file has a newer format. This binary is too old for the directory.
     #[error(
         "{file} has format version {found}, and this release knows versions up to {known}: a newer release has written it, so use that release"
     )]

@@ -43,7 +43,7 @@ pub struct Options {
     /// same amount, plus the reserve, is kept allocated on the disk ahead of the log, so that every
     /// admitted write fits. At most `segment_bytes`. Default: 16 MiB.
     pub pending_limit_bytes: u64,
-    /// The part of the room ahead of the log that a full disk keeps for writes that must go on:
+    /// The part of the space ahead of the log that a full disk keeps for writes that must proceed:
     /// promises, commits, deletes, and the cluster's own keys. At most `segment_bytes`. Default: 4
     /// MiB.
     pub disk_reserve_bytes: u64,
@@ -64,7 +64,7 @@ pub struct Options {
     pub table_bytes: u64,
     /// Memory for entries and blocks of tables that were read recently. Default: 96 MiB.
     pub cache_bytes: u64,
-    /// Whether room in the cache that was never used also takes entries that nobody has asked for:
+    /// Whether space in the cache that was never used also takes entries that nobody has asked for:
     /// those that are flushed, and all of a block that is read for one. Default: `false`.
     pub fills_cache: bool,
     /// Whether compactions compress the blocks that shrink by a quarter, once the owner
@@ -151,7 +151,7 @@ impl Options {
 
     /// The part of the cache that keeps single entries. The rest keeps blocks.
     ///
-    /// A point read finds a cached entry with less work, and thirty entries take the room of one
+    /// A point read finds a cached entry with less work, and thirty entries take the space of one
     /// block. Blocks only help reads that go from key to key.
     pub(crate) fn entry_cache_bytes(&self) -> u64 {
         let blocks = (self.cache_bytes / 32 + (8 << 10)).min(self.cache_bytes / 8);
@@ -169,7 +169,7 @@ impl Options {
     }
 
     /// The length of merged tables, if all tables have `all_bytes` bytes. It is a fraction of that,
-    /// so that a full disk needs little room to merge them.
+    /// so that a full disk needs little space to merge them.
     pub(crate) fn merged_table_bytes(&self, all_bytes: u64) -> u64 {
         (all_bytes / TABLES_IN_ALL)
             .max(LEAST_TABLE_BYTES)

@@ -29,7 +29,7 @@ impl SegmentId {
 }
 
 /// Reads the id in a file's name: 16 lowercase hexadecimal digits before `suffix`. Returns `None`
-/// for a name that the engine never gives, such as one whose id would leave no room for later ones.
+/// for a name that the engine never gives, such as one whose id would leave no later ids.
 pub(crate) fn id_in(name: &str, suffix: &str) -> Option<u64> {
     let digits = name.strip_suffix(suffix)?;
     let id = u64::from_str_radix(digits, 16).ok()?;

@@ -73,8 +73,8 @@ pub struct Stats {
     pub cache_bytes: u64,
     /// Lookups that found their key in the entry cache.
     pub hot_hits: u64,
-    /// Lookups that found their key neither in the memtable nor in the entry cache. They go on to
-    /// frozen memtables and to the filters of tables.
+    /// Lookups that found their key neither in the memtable nor in the entry cache. They fall
+    /// through to frozen memtables and to the filters of tables.
     pub hot_misses: u64,
     /// Blocks of tables that a lookup found in the cache.
     pub block_hits: u64,
@@ -112,6 +112,6 @@ pub struct Stats {
     pub scrub_findings: u64,
     /// Files that could not be removed. They are removed when the engine is opened again.
     pub unremoved: u64,
-    /// Whether the disk was full when the engine last allocated room.
+    /// Whether the disk was full when the engine last allocated space.
     pub disk_full: bool,
 }

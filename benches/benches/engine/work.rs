@@ -185,7 +185,7 @@ fn open_again(kind: Kind, dir: &Path, keys: u64) -> Vec<Measured> {
     vec![opened, Measured::of(Row::Memory, memory() as f64)]
 }
 
-/// Loads this many keys, waits until the store is at rest, and warms the caches.
+/// Loads this many keys, waits until the store is idle, and warms the caches.
 fn fill(store: &dyn Store, keys: u64) {
     store.load(&mut (0..keys), VALUE_LEN);
     store.sync();

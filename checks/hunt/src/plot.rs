@@ -9,7 +9,7 @@ use crate::latencies::keyspace;
 /// The colour of each region. People who confuse red and green can tell them apart.
 const COLOURS: [&str; 3] = ["#0072b2", "#d55e00", "#009e73"];
 const WIDTH: f64 = 860.0;
-/// The room for the names of the rows.
+/// The width reserved for the names of the rows.
 const LEFT: f64 = 150.0;
 /// The height of a row.
 const ROW: f64 = 17.0;

@@ -32,9 +32,9 @@ const MAX_WINDOW: usize = 128;
 const PAGE_PARTITIONS: usize = 256;
 /// The least time for each key. That makes 200,000 keys a second at most.
 const PACE: Duration = Duration::from_micros(5);
-/// The number of doubtful keys from which they are looked at again before the comparison goes on.
+/// The number of doubtful keys from which they are looked at again before the comparison continues.
 const MAX_DOUBTFUL: usize = 16_384;
-/// The pause before each further look. Together they outlast the settling of an abandoned write.
+/// The backoff before each further look. Together they outlast the settling of an abandoned write.
 const PAUSES: [Duration; 4] = [
     Duration::from_millis(100),
     Duration::from_secs(1),
@@ -94,7 +94,7 @@ type Doubts = BTreeMap<Key, Doubt>;
 #[derive(Default)]
 struct Page {
     keys: BTreeMap<Key, Views>,
-    /// The key behind which the next page begins, or `None` if this is the last one.
+    /// The key after which the next page begins, or `None` if this is the last one.
     next: Option<Key>,
 }
 
@@ -192,7 +192,7 @@ impl Client {
             };
             let (window, span, page) =
                 joined.map_err(|e| Error::refused(Status::Local, e.to_string()))?;
-            // The window may be more than a replica has room for.
+            // The window may be more than a replica has capacity for.
             if window > 1
                 && page
                     .as_ref()
@@ -408,7 +408,7 @@ impl Doubt {
     fn stays(&mut self, views: &Views, now: Option<Millis>) -> bool {
         let is_behind = |node: &NodeId| self.shown.iter().any(|it| lacks(&views[node], it, now));
         (self.behind, self.ahead) = views.keys().copied().partition(is_behind);
-        // If nobody has it any more, all have gone on to something else.
+        // If nobody has it any more, all have moved on to something else.
         let mut held = views.values().map(|it| (it.ballot, it.record.head.stamp));
         let first = held.next();
         !self.behind.is_empty() && held.any(|it| Some(it) != first)
@@ -447,7 +447,7 @@ fn last_alike(topology: &Topology, first: Unit, last: PartitionId) -> PartitionI
         .unwrap_or(first.partition)
 }
 
-/// Returns the key behind which a replica's next page begins.
+/// Returns the key after which a replica's next page begins.
 fn end_of(page: &ReplicaPage) -> Option<Key> {
     let last = page.entries.last().filter(|_| !page.done);
     last.map(|entry| entry.key.clone())

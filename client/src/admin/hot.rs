@@ -21,7 +21,7 @@ pub struct HotKeys {
     pub window: Duration,
     /// The members whose load is included.
     pub nodes: BTreeSet<NodeId>,
-    /// The members that did not answer in time, or whose program is too old.
+    /// The members that did not answer in time, or whose binary is too old.
     pub silent_nodes: BTreeSet<NodeId>,
     /// Each keyspace that had requests, counted exactly.
     pub keyspaces: Vec<HotKeyspace>,

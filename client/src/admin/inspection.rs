@@ -57,7 +57,7 @@ impl Client {
     /// Asks a node what it has counted since it was started.
     ///
     /// # Errors
-    /// Fails if the node does not answer in time, or its program is too old for the question.
+    /// Fails if the node does not answer in time, or its binary is too old for the question.
     pub async fn activity_of(&self, node: NodeId, timeout: Duration) -> Result<Activity, Error> {
         let request = ClientRequest::Activity;
         match self.core.ask(&request, vec![node], timeout).await?.body {

@@ -18,7 +18,7 @@ use crate::error::Error;
 use crate::task::Task;
 use crate::time::ticks::end_of;
 
-/// Pause between two looks at the topology.
+/// Delay between two looks at the topology.
 const PAUSE: Duration = Duration::from_millis(20);
 /// How long a near node may take to say what it holds.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
@@ -241,7 +241,7 @@ impl Client {
     /// # Errors
     /// Fails with `UNKNOWN_KEYSPACE` if there is no keyspace of this name. Fails with
     /// [`Error::Indefinite`] if the drop waits for nodes that are down or cut off, and names them.
-    /// It then ends by itself, and this call can be repeated to find out when.
+    /// It then returns early, and this call can be repeated to find out when.
     pub async fn drop_keyspace(&self, name: &str) -> Result<(), Error> {
         let topology = self.confirmed_topology(name).await?;
         let named = topology.keyspaces.iter().find(|k| k.name == name);
@@ -316,8 +316,8 @@ impl Client {
         Ok(asked.collect())
     }
 
-    /// Fails with `KEYSPACE_FULL` if the quota of a keyspace has no room for `bytes` more. Only
-    /// what nodes tell soon counts as held.
+    /// Fails with `KEYSPACE_FULL` if the quota of a keyspace does not allow `bytes` more. Only what
+    /// nodes tell soon counts as held.
     pub(crate) async fn check_room(&self, keyspace: &Keyspace, bytes: u64) -> Result<(), Error> {
         let (name, most, mut held) = (&keyspace.name, keyspace.max_bytes, 0);
         if most == 0 {

@@ -14,7 +14,7 @@ use crate::client::Client;
 use crate::error::Error;
 use crate::task::boxed;
 
-/// Pause before the replicas are asked again.
+/// Delay before the replicas are asked again.
 const PAUSE: Duration = Duration::from_millis(200);
 /// A replica that has not answered for this long is away.
 const AWAY_AFTER: Duration = Duration::from_secs(5);
@@ -37,7 +37,7 @@ pub struct RepairProgress {
 }
 
 impl Client {
-    /// Asks a node how far it is with catch-up and collection. If its program or the cluster's
+    /// Asks a node how far it is with catch-up and collection. If its binary or the cluster's
     /// version has neither, [`is_on`](RepairStatus::is_on) is false.
     ///
     /// # Errors
@@ -72,7 +72,7 @@ impl Client {
     }
 
     /// Waits until every write that was acknowledged before this call is on all its replicas, in
-    /// one keyspace or in all. The nodes catch up by themselves, so it is safe to stop waiting.
+    /// one keyspace or in all. The nodes catch up automatically, so it is safe to stop waiting.
     ///
     /// # Errors
     /// Fails with [`Status::Unavailable`] and the name of a replica that is away, with
@@ -158,7 +158,7 @@ impl Client {
         }
     }
 
-    /// Returns a node's answer with its epoch. Programs of version 1 tell neither.
+    /// Returns a node's answer with its epoch. Binaries of version 1 tell neither.
     async fn ask_repair(
         &self,
         node: NodeId,

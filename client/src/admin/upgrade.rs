@@ -12,7 +12,7 @@ use crate::error::Error;
 use crate::task::boxed;
 use crate::time::ticks::end_of;
 
-/// Pause before the members are asked again.
+/// Delay before the members are asked again.
 const PAUSE: Duration = Duration::from_millis(50);
 
 /// How far an upgrade of the cluster is.
@@ -35,11 +35,11 @@ pub struct UpgradeStatus {
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub struct MemberVersion {
-    /// The release of its program. Programs of version 1 do not tell it.
+    /// The release of its binary. Binaries of version 1 do not tell it.
     pub program: Option<String>,
-    /// The newest version that its program knows.
+    /// The newest version that its binary knows.
     pub newest: u16,
-    /// The version that a program needs to open its data directory.
+    /// The version that a binary needs to open its data directory.
     pub format: u16,
     /// The cluster's version, as far as the member knows.
     pub cluster: u16,
@@ -87,10 +87,10 @@ impl Client {
     }
 
     /// Raises the cluster to the newest version, and returns that. No node can go back to an older
-    /// program afterwards. Does nothing if the cluster has that version.
+    /// binary afterwards. Does nothing if the cluster has that version.
     ///
     /// # Errors
-    /// Fails with [`Status::PreconditionFailed`] if a member runs an older program, or does not
+    /// Fails with [`Status::PreconditionFailed`] if a member runs an older binary, or does not
     /// answer and is not leaving. After any error, it is safe to call this again.
     pub async fn finish_upgrade(&self, timeout: Duration) -> Result<u16, Error> {
         let deadline = end_of(timeout);
@@ -149,7 +149,7 @@ impl Client {
         self.version_of(node, Upgrade::Show).await
     }
 
-    /// Tells all members to lock older programs out. A later look shows which of them have done it.
+    /// Tells all members to lock older binaries out. A later look shows which of them have done it.
     async fn lock_out(&self, version: Version) -> Result<(), Error> {
         self.survey(Upgrade::Lock(version)).await.map(drop)
     }

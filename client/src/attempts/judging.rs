@@ -1,4 +1,4 @@
-//! What each answer means for the operation, and when to pause or to give up.
+//! What each answer means for the operation, and when to back off or to give up.
 
 use std::time::Duration;
 
@@ -7,7 +7,7 @@ use dunlin_protocol::{Counts, Millis, OpId, Outcome, Status, Tick, Times};
 
 use super::{Attempts, Event, IdSource, Kind, Refresh};
 
-/// After this many refused operation ids, the coordinator draws the id.
+/// After this many refused operation ids, the coordinator generates the id.
 const MAX_REDRAWS: u32 = 2;
 
 /// Why a write with a [stale](is_stale) stamp is in doubt.
@@ -45,7 +45,7 @@ impl Attempts {
         self.advance(now);
     }
 
-    /// Goes on with the next node. Pauses after all of them have failed.
+    /// Continues with the next node. Backs off after all of them have failed.
     pub(super) fn advance(&mut self, now: Tick) {
         self.next = self.next.wrapping_add(1);
         self.failures += 1;
@@ -68,7 +68,7 @@ impl Attempts {
     }
 
     /// Returns whether a reply confirms a plain write whose stamp is far older than the operation.
-    /// A client draws such a stamp after its machine was paused, and only a first attempt is
+    /// A client generates such a stamp after its machine was paused, and only a first attempt is
     /// refused for it.
     pub(super) fn has_stale_stamp(&self, now: Tick, reply: &ClientReply) -> bool {
         let id = self.operation.op_id;

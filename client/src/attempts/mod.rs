@@ -62,9 +62,9 @@ pub enum Event {
 
 /// A state machine that carries one operation to its outcome. It does no I/O.
 ///
-/// It draws the operation's id from the cluster's time. If an attempt takes too long or its
-/// connection is lost, the next one goes to another node under the same id. Both may then be under
-/// way. An uncertain outcome is never reported as certain.
+/// It generates the operation's id from the cluster's time. If an attempt takes too long or its
+/// connection is lost, the next one goes to another node under the same id. Both may then be in
+/// flight. An uncertain outcome is never reported as certain.
 ///
 /// The driver calls [`poll`](Self::poll) and does what the returned [`Step`] says. It reports what
 /// happens with [`handle`](Self::handle) and [`refreshed`](Self::refreshed). It polls again after
@@ -130,7 +130,7 @@ pub struct Attempts {
     /// Number of attempts that had too little time, and were certainly not carried out.
     too_short: u32,
     redraws: u32,
-    /// Failed attempts since the last pause.
+    /// Failed attempts since the last backoff.
     failures: usize,
     unavailable: bool,
     is_displaced: bool,
@@ -148,7 +148,7 @@ pub struct Attempts {
 enum Kind {
     /// Changes nothing, and can be repeated.
     Read,
-    /// A write, with the party that draws its id.
+    /// A write, with the party that generates its id.
     Write(IdSource),
     /// Asks for the outcome of another operation.
     Query,
@@ -195,7 +195,7 @@ impl Attempts {
     }
 
     /// Begins an operation. `nodes` are the nodes to ask, in order of preference. `seed` makes the
-    /// pauses of clients differ.
+    /// backoffs of clients differ.
     ///
     /// A write whose `op_id` is zero gets one from the cluster's time. Any other id may have been
     /// used before, so such a write is decided serially, and then stored on as many replicas as its
@@ -314,7 +314,7 @@ impl Attempts {
     }
 
     /// Returns the id of the operation, for an outcome query. It is zero before the first attempt,
-    /// and if the coordinator drew it.
+    /// and if the coordinator generated it.
     pub fn op_id(&self) -> OpId {
         self.operation.op_id
     }

@@ -155,7 +155,7 @@ impl Group {
         }
     }
 
-    /// Takes the partitions of another group if that is as far, and neither is under way.
+    /// Takes the partitions of another group if that is as far, and neither is in flight.
     pub(super) fn absorb(&mut self, other: &Self) -> bool {
         let is_idle = |it: &Self| it.asked_of.is_none() && !it.is_begun;
         let is_alike =
@@ -272,7 +272,7 @@ impl Holders {
         })
     }
 
-    /// Those in which it can go on from where the reader is.
+    /// Those in which it can resume from where the reader is.
     pub(super) fn known(&self, node: NodeId, group: &Group) -> PartitionSet {
         let held = self.held(node, &group.partitions);
         let Some(mark) = group.mark().filter(|_| !held.is_empty()) else {

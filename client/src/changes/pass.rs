@@ -26,7 +26,7 @@ const ENTRY_BYTES: u32 = 256;
 /// hear of changes as they happen, use a [`Watch`](crate::Watch).
 ///
 /// Each key comes once, with the state that one of its replicas has. If that replica fails, another
-/// one goes on.
+/// one continues.
 #[must_use = "a pass begins with its first page"]
 pub struct Changes {
     client: Client,
@@ -124,7 +124,7 @@ impl Changes {
     /// Returns the next page, or `None` at the end.
     ///
     /// # Errors
-    /// Fails if no replica answers in time, and without the right to read. Another call goes on.
+    /// Fails if no replica answers in time, and without the right to read. Another call continues.
     pub async fn next(&mut self) -> Result<Option<ChangePage>, Error> {
         if self.pages.is_empty() {
             let (keys, bytes) = std::mem::take(&mut self.last_page);

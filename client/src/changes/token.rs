@@ -72,7 +72,7 @@ impl Round {
     }
 }
 
-/// The place from which a [`Watch`](crate::Watch) or a [pass](crate::Changes) can go on, also in
+/// The place from which a [`Watch`](crate::Watch) or a [pass](crate::Changes) can resume, also in
 /// another process. As text, it is safe in addresses and headers.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ChangeToken {

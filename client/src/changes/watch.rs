@@ -145,7 +145,7 @@ impl WatchRequest {
         self
     }
 
-    /// Goes on where a watch of the same keys had this [`token`](Watch::token). The events of the
+    /// Resumes where a watch of the same keys had this [`token`](Watch::token). The events of the
     /// last seconds before that may come again. Fails with `UNKNOWN_KEYSPACE` if the token's
     /// keyspace has another name now. If it was dropped, the watch begins with a reset.
     pub fn resume(mut self, token: impl Into<Option<ChangeToken>>) -> Self {
@@ -258,13 +258,13 @@ impl Watch {
     /// Waits for the next event. It is safe to stop waiting. Returns `None` only after an error.
     ///
     /// # Errors
-    /// Fails if the keyspace was dropped, or may not be read any more. While no replica answers,
-    /// it goes on trying.
+    /// Fails if the keyspace was dropped, or may not be read any more. While no replica answers, it
+    /// keeps trying.
     pub async fn next(&mut self) -> Option<Result<WatchEvent, Error>> {
         poll_fn(|context| Pin::new(&mut *self).poll_next(context)).await
     }
 
-    /// Returns the place behind the last event, for [`WatchRequest::resume`]. Resume with the token
+    /// Returns the place after the last event, for [`WatchRequest::resume`]. Resume with the token
     /// of the last event that you have acted on: an older one may leave a key at a state that it
     /// has stepped back to, or miss the deletion of a key that a listing has shown since.
     ///
@@ -334,7 +334,7 @@ impl Watch {
         }
     }
 
-    /// Goes behind a page whose events were all taken.
+    /// Advances past a page whose events were all taken.
     fn end_page(&mut self) {
         let had_page = self.feed.page().is_some();
         self.feed.end_page();

@@ -210,7 +210,7 @@ impl Download {
         })
     }
 
-    /// Returns the next piece of a value in chunks. Fetches the ones behind it meanwhile.
+    /// Returns the next piece of a value in chunks. Fetches the ones after it meanwhile.
     fn poll_chunk(&mut self, context: &mut Context<'_>) -> Poll<Result<Bytes, Error>> {
         let Body::Chunks(origin, manifest) = &self.body else {
             unreachable!("only a value in chunks has them");

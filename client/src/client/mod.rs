@@ -31,7 +31,7 @@ use crate::session::history::History;
 use crate::time::ticks::end_of;
 use crate::value::{FromBytes, IntoBytes};
 
-/// Pause before a change is sent again in the same epoch.
+/// Backoff before a change is sent again in the same epoch.
 const PAUSE: Duration = Duration::from_millis(20);
 
 /// A client of one cluster.
@@ -293,7 +293,7 @@ impl Client {
         Scan::new(self.clone())
     }
 
-    /// Draws an operation id for [`Write::op_id`], so that the id is known before the write is
+    /// Generates an operation id for [`Write::op_id`], so that the id is known before the write is
     /// sent.
     ///
     /// Returns a zero id if the cluster's time is not known yet. Use the id at once: nodes accept
@@ -334,7 +334,7 @@ impl Client {
 
     /// Returns the measured round trip of a request that needs a majority: to the nearest node, and
     /// from there to other regions. It is zero if the cluster is near and has one region. Add a few
-    /// of them to a short time limit, so that it also suits a cluster that spans oceans.
+    /// of them to a short time limit, so that it also suits a cluster that spans continents.
     pub fn distance(&self) -> Duration {
         self.core.distance()
     }
@@ -458,7 +458,7 @@ impl Client {
     }
 
     /// Lets a node serve no clients from now on, because it is about to be stopped, or serve them
-    /// again. Clients go to other nodes meanwhile. Returns how many requests are still under way.
+    /// again. Clients go to other nodes meanwhile. Returns how many requests are still in flight.
     ///
     /// # Errors
     /// Fails if the node does not answer in time.
@@ -533,7 +533,7 @@ impl Client {
         self.core.connection_to(node)?.certificate()
     }
 
-    /// Closes all connections. Operations under way end with an indefinite outcome.
+    /// Closes all connections. Operations in flight end with an indefinite outcome.
     pub async fn close(self) {
         self.core.close().await;
     }

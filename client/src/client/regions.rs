@@ -58,7 +58,7 @@ impl Client {
         self.history().to_token()
     }
 
-    /// Returns a client that goes on with the session of a [token](Self::session_token).
+    /// Returns a client that resumes the session of a [token](Self::session_token).
     ///
     /// ```no_run
     /// # use dunlin_client::{Client, Consistency, Error};

@@ -1,4 +1,4 @@
-//! What a long-lived program needs when the cluster stops accepting its client.
+//! What a long-lived application needs when the cluster stops accepting its client.
 
 use crate::client::Client;
 use crate::error::Error;

@@ -29,7 +29,7 @@ const VARIABLE: &str = "DUNLIN_CONTEXT";
 /// nodes = ["db1.example:7400", "db2.example:7400"]
 /// ```
 ///
-/// Most programs need only [`Client::from_context`](crate::Client::from_context).
+/// Most applications need only [`Client::from_context`](crate::Client::from_context).
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Context {

@@ -1,7 +1,7 @@
 //! Remembers from which context file credentials were loaded, so that a client can reload them.
 //!
-//! Programs build `Context`, `Options` and `Credentials` as literals, so none of these can get a
-//! field for the path. It is looked up by the hash of the certificate instead.
+//! Applications build `Context`, `Options` and `Credentials` as literals, so none of these can get
+//! a field for the path. It is looked up by the hash of the certificate instead.
 
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};

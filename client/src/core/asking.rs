@@ -28,7 +28,7 @@ const LEAST_SORTED_HEDGE: Duration = Duration::from_millis(500);
 const ANSWER_TRIPS: u32 = 8;
 
 impl Core {
-    /// Returns whether the nodes let rivals for a key take turns. Programs of version 1 do not.
+    /// Returns whether the nodes let rivals for a key take turns. Binaries of version 1 do not.
     pub(crate) fn has_turns(&self) -> bool {
         self.pool.all_speak(Version(2))
     }
@@ -178,7 +178,7 @@ impl Core {
     ) -> Result<ClientReply, Option<Arc<ConnectError>>> {
         let connection = self.connect(&self.pool, node).await?;
         if request.opcode().since() > connection.version {
-            // A node of version 1 would close the connection, with all that is under way on it.
+            // A node of version 1 would close the connection, with all that is in flight on it.
             return Ok(too_old(&connection));
         }
         let sent = self.ticks.now();

@@ -153,7 +153,7 @@ impl Avoidance {
         })
     }
 
-    /// Sends a probe to each ejected node for which one is due. No request of the program waits
+    /// Sends a probe to each ejected node for which one is due. No request of the application waits
     /// for it.
     pub(super) fn probe(&self, pool: &Pool, topology: &Topology, keyspace: KeyspaceId) {
         let due = {

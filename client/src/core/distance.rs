@@ -1,5 +1,5 @@
 //! How far the cluster is from this client, and its regions from each other. Time limits and the
-//! number of chunks under way follow that.
+//! number of chunks in flight follow that.
 
 use std::time::Duration;
 

@@ -225,7 +225,7 @@ impl Gate {
         };
     }
 
-    /// Takes the next request if there is room for it.
+    /// Takes the next request if capacity allows.
     fn admit(&mut self) -> Option<Waiter> {
         for (waiting, is_backlog) in [(&mut self.queue, false), (&mut self.backlog, true)] {
             while waiting.pop_front_if(|it| it.1.is_closed()).is_some() {}

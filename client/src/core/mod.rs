@@ -238,7 +238,7 @@ impl Core {
         }
     }
 
-    /// Returns a source of random pauses. The client's seed decides them.
+    /// Returns a source of random backoffs. The client's seed decides them.
     pub(crate) fn jitter(&self) -> Jitter {
         Jitter(SplitMix::new(self.seed.fetch_add(1, Ordering::Relaxed)))
     }
@@ -253,7 +253,7 @@ impl Core {
         self.session().draw(NodeId(0), now).unwrap_or(OpId::ZERO)
     }
 
-    /// Draws the id of an upload. It is as unique as that of an operation.
+    /// Generates the id of an upload. It is as unique as that of an operation.
     pub(crate) fn draw_upload_id(&self) -> UploadId {
         let random = SplitMix::new(self.seed.fetch_add(1, Ordering::Relaxed)).draw();
         UploadId(self.draw_op_id().to_bits() ^ u128::from(random))

@@ -116,9 +116,9 @@ impl Core {
         }
     }
 
-    /// Lets a route begin with the nodes of the client's region, and go on with the nearest other
-    /// ones. Returns the nodes, and how many of them are in the region. That is 0 in a cluster of
-    /// one region.
+    /// Lets a route begin with the nodes of the client's region, and continue with the nearest
+    /// other ones. Returns the nodes, and how many of them are in the region. That is 0 in a
+    /// cluster of one region.
     pub(super) fn near_first(
         &self,
         route: Route,

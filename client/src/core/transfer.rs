@@ -31,7 +31,7 @@ const CHUNK_TRIPS: u32 = 24;
 const MIN_UPLOAD_RATE: u64 = 64 << 20;
 const CHUNK_TIME: Duration = Duration::from_millis(16);
 
-/// For each keyspace with uploads: its room for chunks, and when it last asked for some.
+/// For each keyspace with uploads: its budget for chunks, and when it last asked for some.
 pub(super) type ChunkShares = BTreeMap<KeyspaceId, (Arc<Semaphore>, Tick)>;
 
 /// A node that gave no answer.
@@ -47,8 +47,8 @@ impl Core {
         self.pool.max_value_len()
     }
 
-    /// Waits until there is room for a chunk among those in flight. Beside another keyspace's
-    /// uploads, it gets half of the room. If it `yields`, only what keeps small requests fast.
+    /// Waits until there is capacity for a chunk among those in flight. Beside another keyspace's
+    /// uploads, it gets half of the budget. If it `yields`, only what keeps small requests fast.
     pub(crate) async fn reserve_chunk(
         self: &Arc<Self>,
         keyspace: KeyspaceId,
@@ -76,7 +76,7 @@ impl Core {
         own.ok().zip(room.ok())
     }
 
-    /// Returns whether less than half of the room for a keyspace's chunks is taken.
+    /// Returns whether less than half of the budget for a keyspace's chunks is taken.
     pub(crate) fn has_spare_chunk_capacity(&self, keyspace: KeyspaceId) -> bool {
         let has_room =
             |it: &Semaphore| it.available_permits() > self.options.max_bytes_in_flight as usize / 2;

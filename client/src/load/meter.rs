@@ -31,9 +31,9 @@ pub(crate) struct Meter {
 /// How long one client has been without a success.
 #[derive(Clone, Copy, Debug, Default)]
 struct Waiting {
-    /// When the request under way was sent.
+    /// When the request in flight was sent.
     since: Option<Instant>,
-    /// Time that requests were under way since the last success, without the present one.
+    /// Time that requests were in flight since the last success, without the present one.
     before: Duration,
 }
 
@@ -119,7 +119,7 @@ impl Meter {
         progress
     }
 
-    /// Returns everything measured until `now`. Requests under way count only for the longest time
+    /// Returns everything measured until `now`. Requests in flight count only for the longest time
     /// without a success.
     pub(crate) fn report(&self, now: Instant) -> Report {
         let waiting = self.clients.iter().map(|waiting| {

@@ -4,7 +4,7 @@
 //!
 //! In a closed loop, each client sends its next request when the last one has ended. In an open
 //! loop, requests are due at a fixed rate, and latency counts from when they were due. So a stall
-//! shows in the latency of all requests that it delayed, not only of those under way. In other
+//! shows in the latency of all requests that it delayed, not only of those in flight. In other
 //! words, there is no coordinated omission.
 //!
 //! The generator runs on the caller's runtime, with one task per client. It adds little to what it

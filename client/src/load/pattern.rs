@@ -59,7 +59,7 @@ impl Distribution {
     }
 }
 
-/// Draws the numbers of keys, from 1 to [`Plan::keys`].
+/// Samples the numbers of keys, from 1 to [`Plan::keys`].
 #[derive(Debug)]
 pub(crate) struct Draw {
     keys: u64,
@@ -94,7 +94,7 @@ mod tests {
     use super::*;
     use crate::load::Workload;
 
-    /// Returns how often each of 1,000 keys is drawn in 200,000 times, the most frequent first.
+    /// Returns how often each of 1,000 keys is sampled in 200,000 times, the most frequent first.
     fn counts(distribution: Distribution, seed: u64) -> Vec<(u32, usize)> {
         let plan = Plan {
             keys: 1_000,

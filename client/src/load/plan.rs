@@ -75,7 +75,7 @@ impl FromStr for Workload {
 pub struct Plan {
     /// Kind of operations.
     pub workload: Workload,
-    /// Number of clients, each with at most one request under way. From 1 to [`Plan::MAX_CLIENTS`].
+    /// Number of clients, each with at most one request in flight. From 1 to [`Plan::MAX_CLIENTS`].
     pub clients: usize,
     /// Requests per second in an open loop. `None` is a closed loop: each client sends its next
     /// request when the last one has ended.

@@ -23,9 +23,9 @@ pub struct Report {
     pub series: Vec<Series>,
     /// Number of failures by code. A compare-and-set that lost counts as `PRECONDITION_FAILED`.
     pub errors: BTreeMap<Status, u64>,
-    /// The longest time for which any one client had requests under way without a success.
+    /// The longest time for which any one client had requests in flight without a success.
     pub longest_without_success: Duration,
-    /// Number of requests that were under way when the run was stopped.
+    /// Number of requests that were in flight when the run was stopped.
     pub under_way: u64,
     /// Number of requests of an open loop that were due, but found no free client within the
     /// window.

@@ -22,8 +22,8 @@ use super::traffic::{Issued, Traffic, payload};
 use crate::task::boxed;
 
 const SECOND: Duration = Duration::from_secs(1);
-/// Pause of a client after a failure. Without it, a store that refuses at once would be asked in a
-/// tight loop.
+/// Backoff of a client after a failure. Without it, a store that refuses at once would be asked in
+/// a tight loop.
 const PAUSE: Duration = Duration::from_millis(5);
 /// Number of keys that are stored at the same time before the measurement, unless the plan has
 /// more clients.
@@ -324,7 +324,7 @@ impl<S: Store> Shared<S> {
         self.meter.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Counts an answer, and returns how long the client pauses.
+    /// Counts an answer, and returns how long the client backs off.
     fn count(
         &self,
         client: usize,

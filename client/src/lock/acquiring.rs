@@ -47,7 +47,7 @@ impl Acquisition {
                     return Ok(Some(lock));
                 }
                 Ok(late) => {
-                    // Its lease may end before the first renewal. The next attempt finds the key
+                    // Its lease may expire before the first renewal. The next attempt finds the key
                     // free, or replaces this claim.
                     drop(late);
                     late_grants += 1;

@@ -115,7 +115,7 @@ impl Claim {
         }
     }
 
-    /// Returns when the lease ends by the cluster's time, or [`Millis::NONE`] if it never does.
+    /// Returns when the lease expires by the cluster's time, or [`Millis::NONE`] if it never does.
     /// This is good for showing, and too inexact for taking the lock.
     pub(super) fn nominal_end(&self) -> Millis {
         match self.lease {

@@ -26,7 +26,7 @@ impl Client {
     }
 }
 
-/// Lets one of several programs lead, and tells the others which one.
+/// Lets one of several applications lead, and tells the others which one.
 ///
 /// ```no_run
 /// # async fn schedule_jobs() {}
@@ -103,7 +103,7 @@ impl Election {
         }
     }
 
-    /// Returns what the key holds, and the leader if the lease of that claim has not ended.
+    /// Returns what the key holds, and the leader if the lease of that claim has not expired.
     async fn read(&self) -> Result<Option<(Claim, Option<Leader>)>, Error> {
         let read = self
             .client

@@ -22,7 +22,7 @@ use crate::time::ticks::end_of;
 /// than its own. NTP changes the rate of a clock by at most a part in 2,000.
 const DRIFT_DIVISOR: u32 = 50;
 
-/// A lock that this program has taken. A task renews its lease until it is released or lost.
+/// A lock that this application has taken. A task renews its lease until it is released or lost.
 ///
 /// ```no_run
 /// # async fn write_report(_: dunlin_client::Stamp) {}
@@ -35,8 +35,8 @@ const DRIFT_DIVISOR: u32 = 50;
 /// ```
 ///
 /// Nobody else gets the lock before [`is_lost`](Self::is_lost) says `true`, unless somebody deletes
-/// or overwrites its key. But a program can be paused right after it has asked, and a request can
-/// arrive late. So what the lock protects should check the [`token`](Self::token).
+/// or overwrites its key. But an application can be paused right after it has asked, and a request
+/// can arrive late. So what the lock protects should check the [`token`](Self::token).
 ///
 /// Dropping the lock releases it in the background. A program that ends at once should await
 /// [`release`](Self::release), or others wait for the end of the lease.
@@ -52,7 +52,7 @@ pub struct Lock {
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum LockLost {
-    /// The lease has ended before it could be renewed.
+    /// The lease expired before it could be renewed.
     #[error("the lock is lost: its lease was not renewed in time{}", cause_text(cause.as_ref()))]
     #[non_exhaustive]
     Expired {

@@ -158,7 +158,7 @@ impl LockRequest {
     }
 
     /// Waits for the lock for at most this long. Returns `None` if somebody else still holds it. A
-    /// request that is under way at that time gets its usual time limit.
+    /// request that is in flight at that time gets its usual time limit.
     ///
     /// # Errors
     /// Fails as described [above](Self), and with the error of the last attempt if the cluster

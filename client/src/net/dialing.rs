@@ -11,9 +11,9 @@ use crate::error::ConnectError;
 /// The result of a dial. `Err(None)` means that it was abandoned.
 pub(crate) type Dialed = Result<Arc<Connection>, Option<Arc<ConnectError>>>;
 
-/// A dial that is under way, or has ended.
+/// A dial that is in progress, or has ended.
 ///
-/// Those who wait for it go on in the order in which they came. A `watch` channel would wake them
+/// Those who wait for it proceed in the order in which they came. A `watch` channel would wake them
 /// in a random order, and then the same seed of a simulation would give different runs.
 #[derive(Debug, Default)]
 pub(crate) struct Dialing {

@@ -156,7 +156,7 @@ impl Pool {
             .unwrap_or(u64::MAX)
     }
 
-    /// Returns whether the programs of all connected nodes have this version.
+    /// Returns whether the binaries of all connected nodes have this version.
     pub(crate) fn all_speak(&self, version: Version) -> bool {
         let slots = self.slots();
         let mut live = slots.values().filter_map(|slot| slot.live.as_ref());
@@ -186,7 +186,7 @@ impl Pool {
         displaced
     }
 
-    /// Starts to connect to a node, or joins the dial that is under way.
+    /// Starts to connect to a node, or joins the dial that is in progress.
     pub(crate) fn dial(self: &Arc<Self>, member: &Member, cluster: ClusterId) -> Arc<Dialing> {
         let (node, address) = (member.id, &member.address);
         let mut slots = self.slots();

@@ -25,10 +25,9 @@ const FASTEST: CipherSuite = CipherSuite::TLS13_AES_128_GCM_SHA256;
 /// [`Client::set_credentials`](crate::Client::set_credentials).
 #[derive(Clone, PartialEq, Eq)]
 pub struct Credentials {
-    /// Certificate of the cluster's authority, which must have issued the certificates of the
-    /// nodes.
+    /// Certificate of the cluster's CA, which must have issued the certificates of the nodes.
     pub ca_pem: String,
-    /// Certificate of the client, issued by the same authority.
+    /// Certificate of the client, issued by the same CA.
     pub cert_pem: String,
     /// Private key of the client's certificate. Keep it secret.
     pub key_pem: String,

@@ -15,8 +15,8 @@ use crate::value::IntoBytes;
 /// Asks whether a write was applied. Await it to get the version that the write made, or `None` if
 /// the write was not applied and never will be.
 ///
-/// [`Client::settle`] is simpler. This query is for programs that have only the id of the write,
-/// for example after a restart.
+/// [`Client::settle`] is simpler. This query is for applications that have only the id of the
+/// write, for example after a restart.
 ///
 /// # Errors
 /// [`Error::TimedOut`] if there is no answer in time, and [`Error::Indefinite`] with

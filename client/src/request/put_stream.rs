@@ -102,8 +102,8 @@ impl<'a> PutStream<'a> {
         self
     }
 
-    /// Goes on with an interrupted upload of the same value to the same key. What has arrived is
-    /// not sent again.
+    /// Resumes an interrupted upload of the same value to the same key. What has arrived is not
+    /// sent again.
     pub fn resume(mut self, upload: UploadId) -> Self {
         self.upload = upload;
         self.is_resumed = true;
@@ -153,7 +153,7 @@ impl<'a> PutStream<'a> {
     }
 
     /// Sets the id of the write, as [`Write::op_id`] does. It expires two minutes after it was
-    /// drawn, so the upload must be over by then.
+    /// generated, so the upload must be over by then.
     pub fn op_id(mut self, op_id: OpId) -> Self {
         self.write = self.write.op_id(op_id);
         self

@@ -20,7 +20,7 @@ use crate::value::IntoBytes;
 pub struct Written {
     /// The new version of the key.
     pub version: Stamp,
-    /// Id of the write. Zero if a node drew it.
+    /// Id of the write. Zero if the coordinator generated the id.
     pub op_id: OpId,
     /// The sum after an increment, or the length of the value after an append. `None` for other
     /// writes, and if a retry found the write applied and the number is no longer known.
@@ -279,8 +279,8 @@ impl Write {
         self
     }
 
-    /// Sets the id of the write. Draw it with [`Client::draw_op_id`] just before, and use it only
-    /// once.
+    /// Sets the id of the write. Generate it with [`Client::draw_op_id`] just before, and use it
+    /// only once.
     pub fn op_id(mut self, op_id: OpId) -> Self {
         self.op_id = op_id;
         self

@@ -19,7 +19,7 @@ use crate::scan::Pages;
 ///
 /// The nodes count their own keys and compare the results, so no values travel. Each key counts as
 /// a read at the scan's level would find it. A count is not a snapshot: it may include some of the
-/// writes that are made meanwhile. It goes on as long as it advances.
+/// writes that are made meanwhile. It continues as long as it advances.
 #[derive(Clone, Debug)]
 #[must_use = "a count begins when it is awaited"]
 pub struct Count {
@@ -46,7 +46,7 @@ impl Count {
         self.pages.counted()
     }
 
-    /// Returns where the count goes on, for [`Scan::resume`](crate::Scan::resume). Add up the
+    /// Returns where the count continues, for [`Scan::resume`](crate::Scan::resume). Add up the
     /// numbers of both counts. Returns `None` at the beginning, and once it is over.
     pub fn cursor(&self) -> Option<&ScanCursor> {
         self.pages.cursor().filter(|_| !self.pages.is_over())

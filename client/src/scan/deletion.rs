@@ -25,7 +25,7 @@ const BATCHES: usize = 4;
 const WINDOW: usize = 64;
 /// The window of a slice, which shares its client with other HTTP requests.
 const SLICE_WINDOW: usize = 32;
-/// The shortest timeout of a slice whose margin has room for pacing.
+/// The shortest timeout of a slice whose margin allows for pacing.
 const PACED_SLICE: Duration = Duration::from_secs(5);
 /// How long a slice waits after a full disk has refused a delete.
 const WHILE_FULL: Duration = Duration::from_millis(250);

@@ -46,7 +46,7 @@ use crate::value::found::Entry;
 /// asks only the replicas of their partition, and returns all keys in order. The
 /// [`prefix`](Self::prefix) of the scan must include the delimiter for that.
 ///
-/// [`pages`](Self::pages) returns the entries page by page, and can go on later.
+/// [`pages`](Self::pages) returns the entries page by page, and can resume later.
 /// [`count_keys`](Self::count_keys) returns only their number.
 #[must_use = "a scan begins with its first entry"]
 pub struct Scan {
@@ -126,7 +126,7 @@ const PAGE: u32 = 256;
 /// The pages of a sorted scan grow to this size while they are quick, because each one looks into
 /// every partition.
 const LARGEST_PAGE: u32 = 4096;
-/// Pause after a page that has not advanced.
+/// Delay after a page that has not advanced.
 const PAUSE: Duration = Duration::from_millis(20);
 
 impl Scan {
@@ -170,7 +170,7 @@ impl Scan {
     /// Returns the next entry. Returns `None` at the end, and after an error.
     ///
     /// # Errors
-    /// Fails if a page does not arrive in time. Use [`pages`](Self::pages) to go on after an error.
+    /// Fails if a page does not arrive in time. Use [`pages`](Self::pages) to resume after that.
     pub async fn next(&mut self) -> Option<Result<Entry, Error>> {
         poll_fn(|context| Pin::new(&mut *self).poll_next(context)).await
     }
@@ -278,8 +278,8 @@ impl Scan {
     /// Sets the time limit of each page, including the time in which the scan passes over deleted
     /// and expired keys.
     ///
-    /// By default, a scan goes on as long as it advances. It fails only if it does not for the time
-    /// limit of the client.
+    /// By default, a scan continues as long as it advances. It fails only if it does not for the
+    /// time limit of the client.
     pub fn timeout(mut self, timeout: Duration) -> Self {
         self.pages.timeout = timeout;
         self.pages.has_own_timeout = true;

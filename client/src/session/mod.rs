@@ -23,8 +23,8 @@ const REFUSED_FOR: Duration = Duration::from_secs(30);
 /// before one repeats.
 const OTHER_ORIGIN: u64 = 0x9e37_79b9_7f4a_7c15;
 
-/// The memory of a client: the cluster's time, the highest stamp seen, the ids drawn, and the nodes
-/// that did not answer recently.
+/// The memory of a client: the cluster's time, the highest stamp seen, the ids generated, and the
+/// nodes that did not answer recently.
 ///
 /// It does no I/O. One session serves all operations of a client.
 #[derive(Clone, Debug)]
@@ -238,7 +238,7 @@ impl Session {
         self.silent.retain(|node, _| is_member(*node));
     }
 
-    /// Draws an operation id at the cluster's time, above everything that this client has seen.
+    /// Generates an operation id at the cluster's time, above everything that this client has seen.
     /// Returns `None` if no node was heard yet.
     pub fn draw(&mut self, node: NodeId, now: Tick) -> Option<OpId> {
         self.draw_above(Stamp::ZERO, node, now)

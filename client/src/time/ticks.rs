@@ -5,7 +5,7 @@ use std::time::Duration;
 use dunlin_protocol::Tick;
 use tokio::time::Instant;
 
-/// Longer than any program waits, but short enough to add to an instant.
+/// Longer than any application waits, but short enough to add to an instant.
 const FOR_EVER: Duration = Duration::from_secs(1 << 31);
 
 /// Counts nanoseconds since its creation. It uses tokio's clock, which a simulator can pause.

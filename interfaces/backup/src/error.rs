@@ -65,7 +65,7 @@ pub enum Error {
     /// A restore would overwrite these keyspaces.
     #[error("a restore overwrites nothing, and the cluster has {}", quoted(.0))]
     Exists(Vec<String>),
-    /// A restore would go on in `default`, where one has stopped long ago.
+    /// A restore would continue in `default`, where one has stopped long ago.
     #[error(
         "`default` has keys, and its restore stopped at {}. Resuming brings back keys that were deleted since, if their tombstones have been collected. To resume anyway, give `--at {run}`",
         utc(*stopped)

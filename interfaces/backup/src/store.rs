@@ -441,8 +441,8 @@ fn is_unsupported(error: &(dyn std::error::Error + 'static)) -> bool {
     error.is::<Unsupported>() || error.source().is_some_and(is_unsupported)
 }
 
-/// Repeats a list or a delete. The client of S3 repeats most requests by itself, but not these two
-/// if their answers break off.
+/// Repeats a list or a delete. The client of S3 repeats most requests automatically, but not these
+/// two if their answers break off.
 async fn repeated<T, F>(attempt: impl Fn() -> F) -> object_store::Result<T>
 where
     F: Future<Output = object_store::Result<T>>,

@@ -170,7 +170,7 @@ impl Budget {
     }
 
     /// Reserves more for a request that has some. It must not wait only behind later requests,
-    /// which may be waiting for what it has, so it takes the first of all pools that has room.
+    /// which may be waiting for what it has, so it takes the first of all pools that has capacity.
     pub async fn reserve_more(&self, bytes: usize) -> Result<Reserved, Error> {
         tokio::select! {
             biased;

@@ -21,7 +21,7 @@ use tokio::time::Instant;
 use crate::metrics::Sources;
 use crate::refusal::{Error, authorize, refusal};
 
-/// Pause after a failed connection.
+/// Backoff after a failed connection.
 const PAUSE: Duration = Duration::from_millis(100);
 /// How often the credentials are checked for changes.
 const PERIOD: Duration = Duration::from_secs(10);
@@ -291,7 +291,7 @@ impl Link {
             } else {
                 PERIOD
             };
-            // The first demand ends the pause early.
+            // The first demand ends the backoff early.
             let _ = tokio::time::timeout(pause, wanted.changed()).await;
             // The node may have been given another region.
             self.client().iter().for_each(|client| self.place(client));

@@ -18,7 +18,7 @@ pub struct Pulse(Arc<Mutex<Beats>>);
 
 #[derive(Debug)]
 struct Beats {
-    /// When each request under way last moved, by its number.
+    /// When each request in flight last moved, by its number.
     requests: BTreeMap<u64, Instant>,
     /// Numbers of the requests whose responses are [`Endless`].
     endless: BTreeSet<u64>,
@@ -28,14 +28,14 @@ struct Beats {
     idle_since: Instant,
 }
 
-/// A request under way. It ends when the client has read the response.
+/// A request in flight. It ends when the client has read the response.
 #[derive(Debug)]
 pub struct Busy {
     pulse: Pulse,
     number: u64,
 }
 
-/// Marks a response that goes on until its connection is [`Closing`].
+/// Marks a response that stays open until its connection is [`Closing`].
 #[derive(Clone, Copy, Debug)]
 pub struct Endless;
 
@@ -77,25 +77,25 @@ impl Pulse {
         }
     }
 
-    /// Returns since when no request has been under way, or `None` if there is one.
+    /// Returns since when no request has been in flight, or `None` if there is one.
     pub fn idle_since(&self) -> Option<Instant> {
         let beats = self.beats();
         beats.requests.is_empty().then_some(beats.idle_since)
     }
 
-    /// Whether an [`Endless`] response is under way.
+    /// Whether an [`Endless`] response is in progress.
     pub fn has_endless(&self) -> bool {
         !self.beats().endless.is_empty()
     }
 
-    /// Whether requests are under way, and all their responses are [`Endless`].
+    /// Whether requests are in flight, and all their responses are [`Endless`].
     pub fn has_only_endless(&self) -> bool {
         let beats = self.beats();
         !beats.endless.is_empty() && beats.endless.len() == beats.requests.len()
     }
 
-    /// Returns when to give the connection up, unless something moves before. While a request is
-    /// under way, the cluster may take its time as well.
+    /// Returns when to give the connection up, unless something moves before. While a request is in
+    /// flight, the cluster may take its time as well.
     pub fn end(&self, settings: &Settings) -> Instant {
         let beats = self.beats();
         let (last, cluster) = match beats.requests.values().min() {

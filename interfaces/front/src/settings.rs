@@ -22,10 +22,10 @@ pub struct Settings {
     /// Maximum number of watches. A connection that has one does not count as a connection. A
     /// client gets the same share as of the memory.
     pub max_watches: usize,
-    /// Memory in bytes for the values of all requests under way. Further requests wait for a
-    /// moment, and are then refused. A quarter is for requests that need at most 256 KiB.
-    /// A token or certificate gets up to three quarters of what the others leave. Without one, an
-    /// address gets up to half, or its share of the connections if that is more.
+    /// Memory in bytes for the values of all requests in flight. Further requests wait for a
+    /// moment, and are then refused. A quarter is for requests that need at most 256 KiB. A token
+    /// or certificate gets up to three quarters of what the others leave. Without one, an address
+    /// gets up to half, or its share of the connections if that is more.
     pub memory: usize,
     /// A client loses its connection if it takes longer than this to agree on TLS, to send its
     /// first request, to send the next 64 KiB of a value, or to read as much of a response.

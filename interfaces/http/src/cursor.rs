@@ -8,8 +8,8 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use dunlin_client::{Client, Key, KeyspaceId, Pages, ScanCursor};
 use dunlin_protocol::PartitionId;
 
-/// The place at which a list of keys goes on, as text that fits into an address. `dunlin scan` uses
-/// the same text.
+/// The place at which a list of keys continues, as text that fits into an address. `dunlin scan`
+/// uses the same text.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Cursor(ScanCursor, Option<KeyspaceId>);
 

@@ -165,7 +165,7 @@ impl Problem {
         }
     }
 
-    /// Says where a list goes on.
+    /// Says where a list resumes.
     pub(crate) fn with_cursor(self, cursor: Option<String>) -> Self {
         Self { cursor, ..self }
     }

@@ -14,8 +14,8 @@ use crate::keyspaces;
 pub enum Chore {
     /// No quorum can answer for these keyspaces any more, which are being dropped.
     EndDrops(Vec<KeyspaceId>),
-    /// Partitions go on without members that leave and are down. The replicas that are left are
-    /// sound, and have a part in every quorum.
+    /// Partitions continue without members that leave and are down. The replicas that are left are
+    /// healthy, and have a part in every quorum.
     DoWithout {
         /// The members.
         gone: Vec<NodeId>,
@@ -66,8 +66,8 @@ fn need_all(next: &mut Topology, partitions: &[Moving]) {
     }
 }
 
-/// Lets damaged replicas begin anew, whatever is lost with them. A partition goes on with its sound
-/// replicas, or empty if it has none.
+/// Lets damaged replicas begin anew, whatever is lost with them. A partition continues with its
+/// healthy replicas, or empty if it has none.
 pub fn give_up_damaged(next: &mut Topology, damaged: &[(NodeId, Moving)]) {
     let mut places = BTreeMap::<_, (Moving, Vec<NodeId>)>::new();
     for (node, moving) in damaged {

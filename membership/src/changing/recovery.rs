@@ -1,4 +1,4 @@
-//! How a cluster goes on after members were lost for good, and a majority with them
+//! How a cluster continues after members were lost for good, and a majority with them
 //! (docs/protocol.md 2.5).
 
 use dunlin_protocol::{Epoch, KeyspaceId, Member, NodeId, Replicas, Topology};
@@ -11,8 +11,8 @@ const ERA: u64 = 1 << 24;
 /// The first ids that new nodes get after that are so far apart.
 const IDS: u64 = 100;
 
-/// Lets members go that are lost for good. Partitions that have no quorum without them go on with
-/// the replicas that are left.
+/// Lets members go that are lost for good. Partitions that have no quorum without them continue
+/// with the replicas that are left.
 pub(super) fn give_up(next: &mut Topology, gone: &[NodeId]) -> Result<(), ChangeError> {
     let is_there = |member: &&mut Member| !gone.contains(&member.id);
     if next.staying().all(|member| gone.contains(&member.id)) {

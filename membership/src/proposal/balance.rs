@@ -68,7 +68,7 @@ fn follow_ring(draft: &mut Draft, is_free: bool) {
     }
 }
 
-/// Returns the move of a partition to the first node with room among the first `depth` of its
+/// Returns the move of a partition to the first node with capacity among the first `depth` of its
 /// order. Of the replicas that are over their quota, the last one in the order gives its place up.
 fn ring_step(draft: &Draft, partition: usize, depth: usize, is_free: bool) -> Option<Step> {
     let over = || draft.lists[partition].iter().filter(|n| draft.is_over(**n));

@@ -87,7 +87,7 @@ impl Draft {
                     list.pop();
                     fits
                 };
-                // All nodes with room may be in the wrong zones, or hold the partition already.
+                // All nodes with capacity may be in the wrong zones, or hold the partition already.
                 // Then another one takes it, and `balance_loads` makes up for it.
                 let has_room = short.iter().any(|node| fits(*node));
                 let node = self

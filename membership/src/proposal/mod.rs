@@ -39,14 +39,14 @@ pub enum ProposalError {
 /// `present` is the assignment that the new one replaces. It may name nodes that are no members any
 /// more. For a first assignment it is empty.
 ///
-/// - A region holds a second replica of a partition only if every region with room holds one, a
+/// - A region holds a second replica of a partition only if every region with capacity holds one, a
 ///   third only if every one holds two, and so on. Within this rule, the same is true of a region's
 ///   zones, and then of a zone's hosts.
 /// - Within these rules, each member holds its share by weight, rounded. And each is the primary,
 ///   the first in the list, of its part of what it holds.
 /// - As little moves as possible. A member that comes for one that goes gets its partitions.
 /// - Where these rules leave a choice, the partition's order on the [`HashRing`](crate::HashRing)
-///   decides: the first member with room fills a free place, and the last one gives a place up.
+///   decides: the first member with capacity fills a free place, and the last one gives a place up.
 ///
 /// The result depends only on `present` and on the members' ids, weights, regions, zones and hosts.
 pub fn propose(

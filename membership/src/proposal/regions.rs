@@ -31,7 +31,7 @@ pub(super) fn even_counts(
     if rest == 0 {
         return counts;
     }
-    // Each region with room stands in as one member, whose id is its place.
+    // Each region with capacity stands in as one member, whose id is its place.
     let open = || {
         (0..)
             .zip(regions.values())

@@ -37,7 +37,7 @@ pub struct SwimConfig {
     /// that answers names others, so a node that starts finds even a large cluster at once.
     pub announce_fanout: NonZeroUsize,
     /// Maximum size of a datagram, at least [`SwimConfig::LEAST_DATAGRAM`]. It must fit into a QUIC
-    /// datagram, which has room for 1,100 bytes if the MTU is 1,200.
+    /// datagram, which can carry 1,100 bytes if the MTU is 1,200.
     pub max_datagram_bytes: usize,
 }
 

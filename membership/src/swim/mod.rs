@@ -39,7 +39,7 @@ pub enum SwimEffect {
     Down(NodeId),
     /// A member has a newer topology, with this epoch. Fetch it.
     Epoch(Epoch),
-    /// An internal fault, for the logs. Failure detection goes on.
+    /// An internal fault, for the logs. Failure detection continues.
     Fault(SwimError),
 }
 

@@ -57,7 +57,7 @@ pub(crate) fn main() -> ExitCode {
     ExitCode::from(code)
 }
 
-/// Parses what was typed, the program's name included. Common options that were not typed come from
+/// Parses what was typed, the binary's name included. Common options that were not typed come from
 /// `defaults`. Returns `None` if the help or the version was asked for, after printing it.
 fn parse(typed: &[OsString], defaults: &RawCommon) -> Result<Option<Command>, Failure> {
     let matches = Args::definition().try_get_matches_from(typed);

@@ -57,7 +57,7 @@ pub(super) async fn answer(
                     error = short(&error),
                     "an invited machine cannot join"
                 );
-                // The client adds the sentence of the status by itself.
+                // The client adds the sentence of the status itself.
                 let why = match error.strip_prefix(status.sentence()) {
                     Some(rest) => rest.trim().trim_start_matches('(').trim_end_matches(')'),
                     None => &error,

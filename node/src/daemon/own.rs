@@ -1,4 +1,4 @@
-//! How the program connects to its own node, with the node's certificate.
+//! How the binary connects to its own node, with the node's certificate.
 
 use std::fs::File;
 use std::io;

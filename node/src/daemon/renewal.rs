@@ -1,4 +1,4 @@
-//! Renews the node's certificate before it ends, and after the operator has replaced the authority.
+//! Renews the node's certificate before it expires, and after the operator has replaced the CA.
 
 use std::convert::Infallible;
 use std::net::SocketAddr;
@@ -12,7 +12,7 @@ use crate::config::Config;
 use crate::{Reminder, install_certificate};
 
 /// Looks each time that `wake` returns whether the certificate has to be renewed. `address` is the
-/// one on which the node listens. The node reads the new files by itself.
+/// one on which the node listens. The node reads the new files automatically.
 pub(super) async fn renew(
     config: &Config,
     cluster: ClusterId,

@@ -141,7 +141,7 @@ fn replaced_certificates_serve_new_connections_without_a_restart() {
         look().await;
         assert!(is_shown(&first).await);
 
-        // A new authority shuts out the clients of the old one, also those that are connected.
+        // A new CA shuts out the clients of the old one, also those that are connected.
         let known = client(ca, node.address()).await;
         let _stream = Asker::open(&known).await;
         let other = ClusterCa::create().expect("made");

@@ -244,7 +244,7 @@ fn a_running_nodes_data_is_checked() {
         "{lines:?}"
     );
     assert!(shown.err.contains("1 place is damaged"), "{}", shown.err);
-    // The other nodes' files are undamaged, and the cluster goes on. Folders that are not data
+    // The other nodes' files are undamaged, and the cluster continues. Folders that are not data
     // directories are refused.
     home.dunlin("verify --data d/n2/data").expect(0);
     home.dunlin("put k 1 --level all").expect(0);

@@ -11,7 +11,7 @@ use rustix::process::{Pid, Signal, kill_process};
 
 use crate::program::Home;
 
-/// Starts a node of a dev cluster by itself, and writes its log to `log`. The node stops when its
+/// Starts a node of a dev cluster separately, and writes its log to `log`. The node stops when its
 /// stdin closes, so also when the test fails.
 fn serve(home: &Home, config: &str, data: &str, log: &str) -> Child {
     let log = fs::File::create(home.path(log)).expect("made");

@@ -37,7 +37,7 @@ fn a_full_disk_shows_until_there_is_room() {
         cluster.disks[0].set_capacity(Some(cluster.disks[0].used()));
         let value = "v".repeat(10_000);
         let mut keys = (0..).map(|i: u32| i.to_string());
-        // After a first refusal upkeep may still find some room.
+        // After a first refusal upkeep may still free some space.
         let reason = loop {
             let key = keys.next().expect("endless");
             let told = ask(&mut asker, &put(&key, &value, Level::Quorum)).await;

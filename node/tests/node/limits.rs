@@ -378,7 +378,7 @@ fn a_peer_that_does_not_read_is_closed() {
 fn a_client_that_waits_for_memory_is_not_idle() {
     run(async {
         let ca = ClusterCa::create().expect("made");
-        // One address has room for six idle clients, and for one request with its reply.
+        // One address has capacity for six idle clients, and for one request with its reply.
         let address = MIB + 6 * 158_464 + 60_000;
         let limits = TransportSettings {
             client_memory: 2 * address,

@@ -203,7 +203,7 @@ fn the_three_hosts_of_the_documentation() {
     }
     let put = || home.dunlin("--context context.toml put a 1 --level all");
     assert!((0..LOOKS).any(|_| put().code == Some(0)), "{}", put().err);
-    // A certificate of another authority is refused.
+    // A certificate of another CA is refused.
     home.dunlin("certificate authority --out other").expect(0);
     home.dunlin("certificate client --authority other --out other")
         .expect(0);

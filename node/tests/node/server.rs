@@ -66,7 +66,7 @@ impl Running {
             .expect("it was told to");
     }
 
-    /// Waits until the node stops by itself.
+    /// Waits until the node stops on its own.
     pub(crate) async fn ended(self) -> Result<(), ServeError> {
         self.task.await.expect("in order")
     }

@@ -74,8 +74,8 @@ fn a_node_of_another_authority_gets_nowhere() {
         let stranger = Node::start(&other, CLUSTER, 3, 1);
         stranger.wants(&[&a]);
         a.wants(&[&b, &stranger]);
-        // The peer trusts our authority, but has a certificate of another one. It is refused during
-        // the handshake.
+        // The peer trusts our CA, but has a certificate of another one. It is refused during the
+        // handshake.
         let cert = other.issue_node(NodeId(4), &[]).expect("issued");
         let connection = dial_raw(&ca, &cert, a.address()).await;
         let closed = connection.closed().await;

@@ -111,7 +111,7 @@ fn term(number: &str, unit: &str) -> Result<Duration, Option<&'static str>> {
     })
 }
 
-/// Splits a text behind the first characters that `is_part` accepts.
+/// Splits a text after the first characters that `is_part` accepts.
 pub(super) fn split(text: &str, is_part: impl Fn(char) -> bool) -> (&str, &str) {
     text.split_at(text.find(|c| !is_part(c)).unwrap_or(text.len()))
 }

@@ -113,7 +113,7 @@ pub enum ClientRequest {
     /// Let a new machine join. Its invitation is all that it needs.
     Join(Joining),
     /// Serve no clients from now on, because the node is about to be stopped, or serve them again.
-    /// The outcome's number says how many requests are still under way.
+    /// The outcome's number says how many requests are still in flight.
     Drain(bool),
     /// Take the machine's clock for right. The outcome's number says by how many milliseconds it
     /// was ahead of the node's clock.

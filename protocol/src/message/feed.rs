@@ -34,7 +34,7 @@ pub struct AskFeed {
     pub prefix: Bytes,
     /// Whether the prefix is the whole key.
     pub is_exact: bool,
-    /// The key behind which one of the partitions begins.
+    /// The key after which one of the partitions begins.
     pub resume: Option<ScanCursor>,
     /// Whether to leave out the values.
     pub keys_only: bool,

@@ -39,7 +39,7 @@ impl Direction {
         }
     }
 
-    /// Returns the cursor behind a key, or that of the beginning.
+    /// Returns the cursor after a key, or that of the beginning.
     pub fn cursor(self, after: Option<Key>) -> ScanCursor {
         ScanCursor {
             partition: self.mark(),
@@ -53,7 +53,7 @@ impl Direction {
 pub struct Counted {
     /// The number.
     pub keys: u64,
-    /// Where the count goes on, or `None` if it is complete.
+    /// Where the count continues, or `None` if it is complete.
     pub next: Option<ScanCursor>,
     /// As in [`ScanPage`](super::ScanPage).
     pub seen: Stamp,
@@ -89,7 +89,7 @@ pub enum GatherTask {
     Keys {
         /// Their order.
         direction: Direction,
-        /// The key behind which they begin, in this order.
+        /// The key after which they begin, in this order.
         after: Option<Key>,
         /// The encoded set of the partitions whose values are wanted.
         with_values: Bytes,

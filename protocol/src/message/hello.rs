@@ -32,12 +32,12 @@ pub struct Hello {
     pub node: Option<NodeId>,
     /// The present life of a node's data directory. All zero for a client.
     pub life: Life,
-    /// The program and its version, for logs. Tokens such as the [origin](Self::origin) may follow.
+    /// The binary and its version, for logs. Tokens such as the [origin](Self::origin) may follow.
     pub agent: String,
 }
 
 impl Hello {
-    /// Creates a hello that offers all versions of this program.
+    /// Creates a hello that offers all versions of this binary.
     pub fn new(cluster: Option<ClusterId>, node: Option<(NodeId, Life)>) -> Self {
         Self {
             versions: (Version::OLDEST, Version::NEWEST),

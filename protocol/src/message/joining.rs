@@ -12,7 +12,7 @@ use crate::id::{DataId, NodeId};
 pub struct Joining {
     /// The secret of the invitation.
     pub invitation: Bytes,
-    /// The public key of the new node, which drew it: an uncompressed point of P-256.
+    /// The public key of the new node, which generated it: an uncompressed point of P-256.
     pub key: Bytes,
     /// The address at which others reach the node. Empty for a member that only needs a new
     /// certificate.
@@ -47,7 +47,7 @@ pub struct Admission {
     pub node: NodeId,
     /// Its certificate and those on which it builds, as a PEM text.
     pub certificate: String,
-    /// The certificates of the authorities that the cluster trusts, as a PEM text.
+    /// The certificates of the CAs that the cluster trusts, as a PEM text.
     pub authorities: String,
     /// The configuration file of the node that let it in.
     pub settings: String,

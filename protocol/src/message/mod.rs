@@ -7,7 +7,7 @@
 //! A body has no field names, so an older reader fails on any addition. A later version therefore
 //! adds an opcode, with its [version](Opcode::since), and sends new kinds of replies only to such
 //! requests. Replies keep their two opcodes. A node refuses a request whose opcode the connection's
-//! version lacks, and goes on with the next one.
+//! version lacks, and continues with the next one.
 
 mod activity;
 mod auto_remove;

@@ -64,7 +64,7 @@ pub struct ReplicaScan {
     pub first: PartitionId,
     /// The last partition, which is included.
     pub last: PartitionId,
-    /// The key behind which the page begins, in the first partition.
+    /// The key after which the page begins, in the first partition.
     pub after: Option<Key>,
     /// The prefix that all keys must have.
     pub prefix: Bytes,
@@ -112,8 +112,8 @@ pub struct PageDigest {
     /// A cryptographic hash of their keys, stamps, ballots and promises.
     #[serde(with = "serde_bytes")]
     pub hash: [u8; 32],
-    /// Whether a key has a pending, or a promise and no ballot. Only a proposer can tell what it
-    /// holds, even if all replicas agree.
+    /// Whether a key has a pending proposal, or a promise and no ballot. Only a proposer can tell
+    /// what it holds, even if all replicas agree.
     pub is_undecided: bool,
 }
 

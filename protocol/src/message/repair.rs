@@ -122,7 +122,7 @@ pub struct AskRoots {
     pub is_behind: bool,
     /// The second as of which to show the roots, or `None` for that of the new cut.
     pub second: Option<u64>,
-    /// The ranges of units, each with its first number and the one behind its last.
+    /// The ranges of units, each with its first number and the one after its last.
     pub spans: Vec<(u32, u32)>,
 }
 
@@ -133,10 +133,10 @@ pub struct Roots {
     pub cut: Cut,
     /// Roots as of this second have all that the replica held at the cut.
     pub second: u64,
-    /// Every pending that is older than this many milliseconds has given way to a record, except in
-    /// the `unsettled` units. `None` if those are too many to name.
+    /// Every pending proposal that is older than this many milliseconds has given way to a record,
+    /// except in the `unsettled` units. `None` if those are too many to name.
     pub pending_millis: Option<u32>,
-    /// The units that have older pendings.
+    /// The units that have older pending proposals.
     pub unsettled: Vec<Unit>,
     /// The digest of each span's roots. `None` if the replica does not show one of them.
     pub digests: Vec<Option<u128>>,
@@ -151,7 +151,7 @@ pub struct AskChanges {
     pub number: Epoch,
     /// The cut after which they have changed, or `None` for all records.
     pub since: Option<Cut>,
-    /// The key behind which the page begins.
+    /// The key after which the page begins.
     pub after: Option<Key>,
 }
 
@@ -160,7 +160,7 @@ impl AskChanges {
     pub const MAX_TOGETHER: usize = 64;
 }
 
-/// A page of records, each in the shortest form that fits it. Pendings and promises are left out.
+/// A page of records, each in the shortest form that fits it. It omits proposals and promises.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Changes {
     /// Small records that [`Record::plain`] makes of a stamp, a content and a time of expiry.
@@ -169,7 +169,7 @@ pub struct Changes {
     pub whole: Vec<(Key, Ballot, Record)>,
     /// Large records, with their ballots. Whoever lacks one reads it.
     pub heads: Vec<(Key, Ballot, RecordHead)>,
-    /// The key behind which the next page begins, or `None` if this is the last one.
+    /// The key after which the next page begins, or `None` if this is the last one.
     pub next: Option<Key>,
 }
 
@@ -274,7 +274,7 @@ pub struct KeyspaceRepair {
     pub fresh_millis: Option<u64>,
     /// The same for writes at any level.
     pub complete_millis: Option<u64>,
-    /// The replica with which the node was last known to be level longest ago.
+    /// The replica with which the node was last known to be in sync longest ago.
     pub held_back_by: Option<NodeId>,
     /// The number of tombstones and of stubs of expired values.
     pub tombstones: u64,

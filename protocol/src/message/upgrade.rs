@@ -26,11 +26,11 @@ pub enum Upgrade {
 /// How far a node is with an upgrade.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Versions {
-    /// The release of its program.
+    /// The release of its binary.
     pub program: String,
-    /// The newest version that the program supports.
+    /// The newest version that the binary supports.
     pub newest: Version,
-    /// The version that a program needs to open the node's data directory.
+    /// The version that a binary needs to open the node's data directory.
     pub format: Version,
     /// The cluster's version, as far as the node knows.
     pub cluster: Version,

@@ -47,7 +47,7 @@ impl<P: Copy> Register<P> {
         }
     }
 
-    /// Whether the key has no value, has no pending, and is aged at `at`.
+    /// Whether the key has no value, has no pending proposal, and is aged at `at`.
     pub(super) fn is_collectable(&self, at: Millis, wall: Millis, times: &Times) -> bool {
         let head = self.head();
         // The age covers the time of expiry. A value with a ballot stays: where it is left, it

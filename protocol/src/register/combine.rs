@@ -13,7 +13,7 @@ use super::view::{RecordView, View};
 pub struct Current {
     /// The number of a replica that shows the record.
     pub replica: usize,
-    /// Whether that replica shows it as its pending.
+    /// Whether that replica shows it as its pending proposal.
     pub pending: bool,
     /// The ballot, or zero if the record is plain or absent.
     pub ballot: Ballot,
@@ -37,9 +37,9 @@ impl Current {
 
 /// The result of P2: the current record, and whether it is stable.
 ///
-/// The **top entry** is the record with a ballot, or the pending, that has the highest ballot in
-/// the views. A fast pending proposal counts only if a quorum of the old replicas shows it, or by
-/// F7 after an accepted loss.
+/// The **top entry** is the record with a ballot, or the pending proposal, that has the highest
+/// ballot in the views. A fast pending proposal counts only if a quorum of the old replicas shows
+/// it, or by F7 after an accepted loss.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Combination {
     /// The current record: `cur` in P2.
@@ -53,7 +53,8 @@ pub struct Combination {
     pub holders: ReplicaSet,
     /// Whether the record is decided, so that it can be answered without a proposal.
     pub stable: bool,
-    /// Whether all views show the current record, and no pending. Then no replica needs repair.
+    /// Whether all views show the current record, and no pending proposal. Then no repair is
+    /// needed.
     pub uniform: bool,
     /// The highest stamp, reach or ballot in the views. New stamps and ballots must be higher.
     pub seen: Stamp,
@@ -126,7 +127,7 @@ pub fn combine(views: &[(usize, View)], quorums: &Quorums) -> Combination {
     }
 }
 
-/// Returns the top entry. If a record and a pending have the same ballot, this is the record.
+/// Returns the top entry. If a record and a pending proposal share a ballot, this is the record.
 fn highest_entry(views: &[(usize, View)], quorums: &Quorums) -> Option<Current> {
     // F2 of 1.13: no Prepare preceded a fast proposal. Only a quorum that accepted it proves that
     // it follows the current record.
@@ -226,7 +227,7 @@ fn newest_plain(views: &[(usize, View)]) -> Current {
 }
 
 /// Whether a replica with the view `own` holds the record that another one shows with this ballot
-/// and head, or one that wins over it by P2. Pendings do not count.
+/// and head, or one that wins over it by P2. Pending proposals do not count.
 ///
 /// A serial tombstone and a plain record long after it do not cover each other. The plain one wins
 /// by the exception of P2, but loses to any older value with a ballot that a third replica holds.

@@ -54,7 +54,7 @@ pub enum Change {
         /// The new promise.
         ballot: Ballot,
     },
-    /// Make the record of the request the pending.
+    /// Make the record of the request the pending proposal.
     Accept {
         /// The ballot of the proposal.
         ballot: Ballot,
@@ -66,9 +66,9 @@ pub enum Change {
         /// The ballot of the new record, or zero if it is plain.
         ballot: Ballot,
     },
-    /// Make the pending the record.
+    /// Commit the pending proposal.
     Commit {
-        /// The ballot of the pending.
+        /// The ballot of the pending proposal.
         ballot: Ballot,
     },
     /// Forget the key. It is absent and plain again.
@@ -270,7 +270,7 @@ impl<P: Copy> Register<P> {
     }
 
     /// Whether the key is aged at the time `at` (1.2): nothing that could act on an older state of
-    /// it is still under way.
+    /// it is still in flight.
     pub fn is_aged(&self, at: Millis, wall: Millis, times: &Times) -> bool {
         let limit = at.minus(times.grace).min(wall.minus(times.grace));
         let head = self.head();
@@ -290,8 +290,8 @@ impl<P: Copy> Register<P> {
     /// `stored_at` is the time of the change by this replica's physical clock.
     ///
     /// # Panics
-    /// If the record or the pending of a change is missing. The log has then lost a frame, and
-    /// going on would lose an acknowledged write.
+    /// If the record or the pending proposal of a change is missing. The log has then lost a frame,
+    /// and continuing would lose an acknowledged write.
     pub fn apply(&mut self, change: Change, held: Option<Held<P>>, stored_at: Millis) {
         match change {
             Change::Promise { ballot } => self.promised = ballot,

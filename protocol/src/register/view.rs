@@ -84,8 +84,8 @@ pub struct View {
     pub ballot: Ballot,
     /// The highest ballot that was promised, or zero.
     pub promised: Ballot,
-    /// The pending. It is boxed because it is rare, and because every answer of a replica is as
-    /// large as this type.
+    /// The pending proposal. It is boxed because it is rare, and because every answer of a replica
+    /// is as large as this type.
     pub pending: Option<Box<PendingView>>,
 }
 
@@ -111,7 +111,7 @@ impl View {
         ballot.is_fast().then_some(ballot)
     }
 
-    /// The records in the view: what the replica holds, then the pending.
+    /// The records in the view: what the replica holds, then the pending proposal.
     pub fn records(&self) -> impl Iterator<Item = &RecordView> {
         let pending = self.pending.as_ref().map(|pending| &pending.record);
         std::iter::once(&self.record).chain(pending)
@@ -135,7 +135,7 @@ impl View {
 
     /// Returns the highest stamp, reach or ballot in the view.
     pub fn highest_stamp(&self) -> Stamp {
-        // The pending's ballot can lie above the promise: a purge takes the promise away.
+        // The pending proposal's ballot can lie above the promise: a purge takes the promise away.
         let pending = self.pending.as_ref().map_or(Ballot::ZERO, |p| p.ballot);
         self.records()
             .map(|record| record.head.stamp.max(record.head.reach))

@@ -5,13 +5,12 @@ use std::time::Duration;
 use crate::id::NodeId;
 use crate::time::{Millis, Stamp, Times};
 
-/// Draws stamps that are unique, also across restarts, and higher than all that the node has seen.
+/// Generates stamps that are unique, also across restarts, and above all that the node has seen.
 ///
-/// The clock draws nothing beyond its reserve, which is a durable mark. When
+/// The clock generates nothing beyond its reserve, which is a durable mark. When
 /// [`wants_reserve`](Self::wants_reserve) returns a higher mark, the owner makes it durable and
-/// then calls [`set_reserve`](Self::set_reserve). The clock also draws nothing before a majority of
-/// the members agrees with the node's time, which the owner reports with
-/// [`confirm`](Self::confirm).
+/// then calls [`set_reserve`](Self::set_reserve). It also waits until a majority agrees with the
+/// node's time, which the owner reports with [`confirm`](Self::confirm).
 #[derive(Clone, Debug)]
 pub struct HybridClock {
     node: NodeId,
@@ -33,7 +32,7 @@ pub struct ClockSkew {
     pub ahead: Duration,
 }
 
-/// Why the clock draws no stamp now.
+/// Why the clock generates no stamp now.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum DrawError {
     /// The hybrid clock is too far ahead of the physical one, because of other nodes' stamps or
@@ -55,7 +54,7 @@ pub enum DrawError {
 pub const RESERVE_STEP: Duration = Duration::from_secs(1);
 
 impl HybridClock {
-    /// Creates a clock that goes on from `reserve`, the durable mark of the node's last life. It is
+    /// Creates a clock that resumes from `reserve`, the durable mark of the node's last life. It is
     /// 0 for a new node.
     pub fn new(node: NodeId, reserve: Millis, times: &Times) -> Self {
         Self {
@@ -69,13 +68,13 @@ impl HybridClock {
         }
     }
 
-    /// The highest hybrid time that the clock has drawn or seen.
+    /// The highest hybrid time that the clock has generated or seen.
     pub fn hlc(&self) -> u64 {
         self.last
     }
 
     /// Whether the physical clock has not yet passed the mark of the node's last life. The node
-    /// should draw nothing until then. Its stamps would be ahead of the time, and later plain
+    /// should generate nothing until then. Its stamps would be ahead of the time, and later plain
     /// writes through other nodes would lose to them.
     ///
     /// Returns `false` if the mark is too far ahead to be explained by a restart. The physical
@@ -84,7 +83,7 @@ impl HybridClock {
         (1..=3 * RESERVE_STEP.as_millis()).contains(&self.resumes_at.since(wall).as_millis())
     }
 
-    /// The durable mark, up to which the clock may draw stamps.
+    /// The durable mark, up to which the clock may generate stamps.
     pub fn reserve(&self) -> Millis {
         self.reserve
     }
@@ -95,7 +94,7 @@ impl HybridClock {
         (reach + RESERVE_STEP / 2 >= self.reserve).then(|| reach + RESERVE_STEP)
     }
 
-    /// Notes that the mark `until` is durable. The clock may draw stamps up to it.
+    /// Notes that the mark `until` is durable. The clock may generate stamps up to it.
     pub fn set_reserve(&mut self, until: Millis) {
         self.reserve = self.reserve.max(until);
     }
@@ -144,12 +143,12 @@ impl HybridClock {
         }
     }
 
-    /// Draws a stamp that is higher than all that were drawn or observed.
+    /// Generates a stamp that is higher than all that were generated or observed.
     pub fn draw(&mut self, wall: Millis) -> Result<Stamp, DrawError> {
         self.draw_above(Stamp::ZERO, wall)
     }
 
-    /// Draws a stamp that is higher than all that were drawn or observed, and higher than `floor`.
+    /// Generates a stamp above `floor`, and above all that were generated or observed.
     pub fn draw_above(&mut self, floor: Stamp, wall: Millis) -> Result<Stamp, DrawError> {
         if !self.confirmed {
             return Err(DrawError::Unconfirmed);

@@ -39,8 +39,8 @@ fn id_in(text: &str) -> Option<OpId> {
 }
 
 impl Times {
-    /// The latest time that a node accepts in a stamp of a client. It could draw none after later
-    /// ones.
+    /// The latest time that a node accepts in a stamp of a client. It could generate none after
+    /// later ones.
     pub fn latest_accepted(&self, now: Millis) -> Millis {
         now + (self.max_clock_skew / 2).saturating_sub(self.redraw_window)
     }

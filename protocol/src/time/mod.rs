@@ -1,4 +1,4 @@
-//! Times and stamps, and the clock that draws stamps.
+//! Times and stamps, and the clock that generates stamps.
 //!
 //! Nothing here reads a clock of the machine: the time is always an argument.
 

@@ -14,8 +14,8 @@ use crate::time::Millis;
 /// counter and 64 of origin.
 ///
 /// Stamps are ordered by time, then by counter, then by origin. The origin is the
-/// [`NodeId`](crate::NodeId) that drew the stamp or, in an operation id, the random id of a client.
-/// [`Stamp::ZERO`] means "none" and is lower than any stamp that is drawn.
+/// [`NodeId`](crate::NodeId) that generated the stamp or, in an operation id, the random id of a
+/// client. [`Stamp::ZERO`] means "none" and is lower than any stamp that is generated.
 ///
 /// As text, a stamp has 26 characters of Crockford's base 32, which sort like the stamp. Users see
 /// this text as the version of a value.
@@ -24,7 +24,7 @@ pub struct Stamp(u128);
 
 /// A Paxos ballot: a stamp that names one proposal.
 pub type Ballot = Stamp;
-/// An operation id: a stamp that is drawn when an operation begins. A retry keeps it.
+/// An operation id: a stamp that is generated when an operation begins. A retry keeps it.
 pub type OpId = Stamp;
 
 /// The error for text that is no stamp: it does not have 26 characters of Crockford's base 32, or
@@ -33,8 +33,8 @@ pub type OpId = Stamp;
 #[error("a version has 26 characters of 0-9 and A-Z without I, L, O, U, and begins with 0 to 7")]
 pub struct ParseStampError;
 
-/// Because clocks differ, a stamp can have a later time than one that was drawn after it, but not
-/// by more than this.
+/// Because clocks differ, a stamp can have a later time than one that was generated after it, but
+/// not by more than this.
 const LARGEST_CLOCK_ERROR: Duration = Duration::from_secs(20);
 /// The upper half of a fast ballot's origin. The lower half is the proposer's node id.
 const FAST_ORIGIN: u64 = 0xFA57_BA11 << 32;
@@ -44,9 +44,9 @@ const ALPHABET: &[u8; 32] = b"0123456789ABCDEFGHJKMNPQRSTVWXYZ";
 const TEXT_LEN: usize = 26;
 
 impl Stamp {
-    /// No stamp. Lower than any that is drawn.
+    /// No stamp. Lower than any that is generated.
     pub const ZERO: Self = Self(0);
-    /// Higher than any stamp that is drawn.
+    /// Higher than any stamp that is generated.
     pub const MAX: Self = Self(u128::MAX);
 
     /// Creates a stamp from its parts. Only the lower 48 bits of `wall` are used.
@@ -69,12 +69,12 @@ impl Stamp {
         Millis((self.0 >> 80) as u64)
     }
 
-    /// The counter, which distinguishes the stamps that one origin draws within a millisecond.
+    /// The counter, which distinguishes the stamps that one origin generates within a millisecond.
     pub const fn counter(self) -> u16 {
         (self.0 >> 64) as u16
     }
 
-    /// The node or client that drew the stamp.
+    /// The node or client that generated the stamp.
     pub const fn origin(self) -> u64 {
         self.0 as u64
     }
@@ -97,7 +97,7 @@ impl Stamp {
     }
 
     /// Returns a stamp just above this one. No clock keeps it unique, so its origin is a hash of
-    /// `unique`, a stamp that was drawn for nothing else.
+    /// `unique`, a stamp that was generated for nothing else.
     pub(crate) const fn successor(self, unique: Self) -> Self {
         let hash = SplitMix::new(SplitMix::new(unique.origin()).draw() ^ unique.hlc()).draw();
         Self::from_hlc(self.hlc().saturating_add(1), SUCCESSOR_ORIGIN | hash >> 32)
@@ -121,7 +121,7 @@ impl Stamp {
         self.origin() >> 32 == SUCCESSOR_ORIGIN >> 32
     }
 
-    /// Whether this stamp was certainly drawn after `other`, however wrong the clocks were.
+    /// Whether this stamp was certainly generated after `other`, however wrong the clocks were.
     ///
     /// The limit is 20 s, twice the default `max_clock_skew`.
     pub fn is_long_after(self, other: Self) -> bool {

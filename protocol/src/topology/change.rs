@@ -27,7 +27,7 @@ pub enum Change {
         /// What changes.
         to: MemberChange,
     },
-    /// Members are lost for good, and perhaps a majority of replicas with them. The others go on
+    /// Members are lost for good, and perhaps a majority of replicas with them. The others continue
     /// with what they have. Without any member, the node that is asked gives up its damaged
     /// replicas that cannot heal.
     Recover {

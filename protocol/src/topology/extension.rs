@@ -9,7 +9,7 @@ use crate::id::{Epoch, KeyspaceId, NodeId};
 use crate::time::Millis;
 use crate::version::Version;
 
-/// What versions after the first add to a [`Topology`], which programs build with literals and
+/// What versions after the first add to a [`Topology`], which applications build with literals and
 /// which can thus get no field. Nodes store, pass on and decide both as one, an [`Extended`].
 ///
 /// A new field needs a new version, and is left out of the encoding while it has its default.
@@ -17,7 +17,7 @@ use crate::version::Version;
 #[serde(deny_unknown_fields)]
 #[non_exhaustive]
 pub struct Extension {
-    /// The cluster's version. No member can run a program that lacks it.
+    /// The cluster's version. No member can run a binary that lacks it.
     pub version: Version,
     /// The keyspaces that have rules which older clients cannot know, each with the oldest version
     /// that knows them.

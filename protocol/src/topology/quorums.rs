@@ -83,8 +83,8 @@ impl Quorums {
         }
     }
 
-    /// The quorums that also meet every majority of every region. They have all that one region
-    /// has confirmed by itself.
+    /// The quorums that also meet every majority of every region. They have all that one region has
+    /// confirmed on its own.
     #[must_use]
     pub fn meeting_each_region(self) -> Self {
         Self {
@@ -95,7 +95,7 @@ impl Quorums {
     }
 
     /// The sets of old replicas from which a new one may copy (1.9, rule 6). If regions confirm
-    /// writes by themselves, these also meet every majority of each region whose replicas change.
+    /// writes on their own, these also meet every majority of each region whose replicas change.
     #[must_use]
     pub fn of_old(self, has_local_writes: bool) -> Self {
         let [followers, _] = self.followers;
@@ -117,7 +117,7 @@ impl Quorums {
     #[must_use]
     pub fn of_new(self) -> Self {
         let [_, followers] = self.followers;
-        // Such a region may have writes only as pendings, which its reads leave out from now on.
+        // Such a region may have writes only as pending proposals, which its reads now omit.
         let stops = |region: &ReplicaSet| self.decided_in(*region) == [false, true];
         let stopping = self.regions().filter(stops);
         Self {

@@ -58,7 +58,7 @@ pub struct Replicas {
     pub new: Option<Vec<Holder>>,
 }
 
-/// Field names would take more room than the fields.
+/// Field names would take more space than the fields.
 type Encoded = (Epoch, Vec<Holder>, Option<Vec<Holder>>);
 
 impl From<Encoded> for Replicas {
@@ -120,8 +120,8 @@ impl Replicas {
         followers.map(|holder| holder.node).collect()
     }
 
-    /// Names the nodes that shall hold the partition. Nodes that hold it, or were about to, go on
-    /// with what they have. Those in `forgetful` have lost it, and begin anew.
+    /// Names the nodes that shall hold the partition. Nodes that hold it, or were about to,
+    /// continue with what they have. Those in `forgetful` have lost it, and begin anew.
     pub fn retarget(&mut self, epoch: Epoch, nodes: &[NodeId], forgetful: &[NodeId]) {
         self.retarget_with(epoch, nodes, &[], forgetful);
     }

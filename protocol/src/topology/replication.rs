@@ -13,7 +13,7 @@ pub enum Serial {
     /// All of them. A quorum is a majority of all replicas.
     #[default]
     Global,
-    /// None. Serial operations are refused, and so every region can acknowledge writes by itself.
+    /// None. Serial operations are refused, and so every region can acknowledge writes on its own.
     Off,
     /// Those of this region. A quorum is a majority of them, and the others follow.
     Home(String),

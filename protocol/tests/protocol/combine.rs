@@ -72,8 +72,8 @@ fn numbered(views: &[View]) -> Vec<(usize, View)> {
     views.iter().cloned().enumerate().collect()
 }
 
-/// The expected combination: first replica, pending, ballot and stamp of the current record, then
-/// entry, stable, holders and uniform.
+/// The expected combination: first replica, pending proposal, ballot and stamp of the current
+/// record, then entry, stable, holders and uniform.
 type Expected<'a> = ((usize, bool, u64, u64), bool, bool, &'a [usize], bool);
 
 fn check(clause: &str, views: &[View], expected: Expected<'_>) -> Combination {
@@ -415,8 +415,8 @@ fn any_view() -> impl Strategy<Value = View> {
 }
 
 proptest! {
-    /// Peers may show anything, even what no sound replica holds. There is always a current record,
-    /// and never a panic.
+    /// Peers may show anything, even what no healthy replica holds. There is always a current
+    /// record, and never a panic.
     #[test]
     fn any_views_combine(views in prop::collection::vec(any_view(), 1..6), replicas in 1usize..7) {
         let views = numbered(&views);

@@ -1,5 +1,5 @@
 //! Properties of the quorums of replicas in regions (docs/protocol.md 2.10), and of their encoding.
-//! Each seed draws a placement, and all sets of its replicas are tried.
+//! Each seed generates a placement, and all sets of its replicas are tried.
 
 use std::collections::BTreeMap;
 

@@ -27,7 +27,7 @@ pub enum CopyEffect {
     Page {
         /// The number of the replica.
         replica: usize,
-        /// The key behind which the page begins, or `None` for the partition's first key.
+        /// The key after which the page begins, or `None` for the partition's first key.
         after: Option<Key>,
         /// How much to show of each record.
         want: Want,
@@ -178,14 +178,14 @@ impl PartitionCopy {
         }
     }
 
-    /// Makes this a copy of chunks. They have no proposers. Each replica notes by itself to which
-    /// key they belong.
+    /// Makes this a copy of chunks. They have no proposers. Each replica notes independently to
+    /// which key they belong.
     pub fn of_chunks(mut self) -> Self {
         self.is_of_chunks = true;
         self
     }
 
-    /// Begins, or goes on after a failure with the replicas in `order`.
+    /// Begins, or resumes after a failure with the replicas in `order`.
     pub fn resume(&mut self, order: Vec<usize>) {
         self.order = order;
         if let Some(bulk) = &mut self.bulk {
@@ -294,7 +294,7 @@ impl PartitionCopy {
         self.feeds.remove(&replica);
     }
 
-    /// Goes on as far as possible without another answer. Looks at the next keys only when the
+    /// Continues as far as possible without another answer. Looks at the next keys only when the
     /// earlier ones are stored, which bounds what is in memory.
     fn advance(&mut self) {
         while self.state == CopyState::Working && self.open.is_empty() {

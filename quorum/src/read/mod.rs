@@ -42,13 +42,13 @@ pub enum ReadEnding {
         /// promises for a record with an expiry, this is the highest of them.
         ballot: Ballot,
     },
-    /// Only a proposer can tell what the key holds. Go on as a serial read.
+    /// Only a proposer can tell what the key holds. Continue as a serial read.
     GoSerial,
     /// Too few replicas answered.
     Failed(Failure),
 }
 
-/// How often a read tries by itself before it leaves a serial key to a proposer (docs/protocol.md
+/// How often a read tries on its own before it leaves a serial key to a proposer (docs/protocol.md
 /// 1.6).
 const MAX_TRIES: u8 = 2;
 /// How often it tries on a plain key. Its replicas differ only because many writes arrive at once,
@@ -80,7 +80,7 @@ pub struct Read {
     deadline: Tick,
     /// The latest view of each replica that answered in this try.
     views: Vec<(usize, View)>,
-    /// Replicas with a request under way.
+    /// Replicas with a request in flight.
     outstanding: ReplicaSet,
     /// The replica that was asked for the value.
     value_from: Option<usize>,
@@ -262,7 +262,7 @@ impl Read {
         }
     }
 
-    /// Asks until enough requests are under way.
+    /// Asks until enough requests are in flight.
     fn ask(&mut self) {
         while self.candidates.wants_more() {
             match self.candidates.next() {

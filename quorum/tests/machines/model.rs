@@ -80,7 +80,7 @@ struct Model<'a> {
     cluster: Cluster,
     now: u64,
     flights: Vec<Flight>,
-    /// Messages under way, by the time at which they arrive and a number of their own.
+    /// Messages in flight, by the time at which they arrive and a number of their own.
     packets: BTreeMap<(u64, u64), (usize, usize, Packet)>,
     sent: u64,
     reliable: bool,
@@ -149,7 +149,7 @@ impl<'a> Model<'a> {
         }
     }
 
-    /// Draws a unique stamp, `skew` milliseconds behind the newest.
+    /// Generates a unique stamp, `skew` milliseconds behind the newest.
     fn draw(&mut self, skew: u64) -> Stamp {
         self.now += 1;
         Stamp::new(Millis(self.now - skew), 0, self.now)
@@ -348,8 +348,8 @@ impl<'a> Model<'a> {
         }
     }
 
-    /// Checks that an operation which began at `started` does not go back behind earlier ones, and
-    /// notes it for later ones.
+    /// Checks that an operation which began at `started` does not return anything older than
+    /// earlier ones, and notes it for later ones.
     fn learn(&mut self, started: u64, stamp: Stamp, ballot: Ballot) {
         let base = if ballot.is_zero() {
             stamp

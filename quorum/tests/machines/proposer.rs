@@ -28,7 +28,7 @@ pub(crate) struct Step {
 }
 
 impl Proposer {
-    /// `ballot` is drawn just now.
+    /// `ballot` is generated just now.
     pub(crate) fn new(quorums: Quorums, ballot: Ballot, write: Option<Record>) -> Self {
         let (promises, accepted) = (Vec::new(), ReplicaSet::EMPTY);
         Self {
@@ -49,7 +49,7 @@ impl Proposer {
         }
     }
 
-    /// `fresh` is drawn just now.
+    /// `fresh` is generated just now.
     pub(crate) fn handle(&mut self, replica: usize, answer: Answer, fresh: Stamp) -> Step {
         match answer {
             Answer::Reply(RegisterReply::Promise(view)) if self.proposal.is_none() => {

@@ -1,4 +1,4 @@
-//! Reduces an illegal history to the shortest window that is illegal by itself.
+//! Reduces an illegal history to the shortest window that is illegal in isolation.
 
 use dunlin_protocol::Stamp;
 

@@ -25,11 +25,11 @@ use history::History;
 
 pub(crate) use violation::{Claim, Violation};
 
-/// Maximum number of steps to search one key. They take a second or two, and some 200 MiB. A sound
+/// Maximum number of steps to search one key. They take a second or two, and some 200 MiB. A valid
 /// history takes only a few steps per event.
 pub(crate) const BUDGET: u64 = 2_000_000;
 
-/// What was checked in a sound history.
+/// What was checked in a valid history.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub(crate) struct Checked {
     /// Number of events.

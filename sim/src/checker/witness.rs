@@ -176,7 +176,7 @@ fn replace(event: &mut Event, reply: Reply) -> bool {
 }
 
 /// Not every mutation breaks a history, because an unknown write may explain the changed answer.
-/// The percentages leave room for that, and no more.
+/// The percentages allow for that, and no more.
 #[test]
 fn mutated_histories_fail() {
     let mutations: [(&str, Mutation, usize); 5] = [

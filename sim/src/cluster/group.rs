@@ -6,7 +6,7 @@ use tokio::task::{JoinHandle, spawn_local};
 
 use super::Error;
 
-/// Tasks of a test that run at the same time. They go on if the group is dropped.
+/// Tasks of a test that run at the same time. They continue if the group is dropped.
 pub struct Group<T> {
     tasks: Vec<JoinHandle<Result<T, Error>>>,
 }

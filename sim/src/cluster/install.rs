@@ -74,7 +74,7 @@ impl Cluster {
     }
 
     /// Like [`simulate`](Self::simulate), but every machine is a host of turmoil, and the test runs
-    /// on one more. Time goes on in steps of a millisecond.
+    /// on one more. Time advances in steps of a millisecond.
     pub(crate) fn simulate_on_turmoil<T: 'static>(
         &self,
         seed: u64,

@@ -135,7 +135,7 @@ impl Net {
         self.world.begin_by_hand(Kind::Pause { node });
     }
 
-    /// Lets a paused process go on.
+    /// Lets a paused process resume.
     pub fn resume(&self, node: usize) {
         self.world.machine(node).resume(None);
         self.world.end_by_hand(&Kind::Pause { node });
@@ -151,7 +151,7 @@ impl Net {
         self.world.release(&Fault::cut_off(region).kind);
     }
 
-    /// Crashes all nodes of a region. Its clients go on.
+    /// Crashes all nodes of a region. Its clients continue.
     pub fn crash_region(&self, region: &str) {
         self.world.hold(Fault::crash_region(region));
     }
@@ -164,7 +164,7 @@ impl Net {
     /// Loses the nodes of a region for good, with their disks, and gives them up as an operator
     /// would. Returns once they have left the cluster. Writes that only they had are lost.
     ///
-    /// This waits for as long as faults keep the other nodes from going on.
+    /// This waits for as long as faults keep the other nodes from making progress.
     pub async fn lose_region(&self, region: &str) {
         self.world.lose_region(region).await;
     }
@@ -201,8 +201,8 @@ impl Net {
         self.world.now().since(dunlin_protocol::Tick(0))
     }
 
-    /// Draws a number that the seed decides. A test that uses other random numbers cannot be
-    /// repeated.
+    /// Returns a random number that the seed decides. A test that uses other random numbers cannot
+    /// be repeated.
     pub fn random(&self) -> u64 {
         self.world.draw()
     }

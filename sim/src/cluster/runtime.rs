@@ -11,7 +11,7 @@ use crate::world::World;
 
 impl Cluster {
     /// Runs `test` in the world of a seed. Time jumps from one event to the next. Nothing goes
-    /// wrong by itself, and the nodes are only about to start.
+    /// wrong on its own, and the nodes are only about to start.
     ///
     /// Fails if anything panics, or if the test takes longer than its limit in simulated time. The
     /// world is returned with everything that happened until then, but its machines are gone.

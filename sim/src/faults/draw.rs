@@ -1,4 +1,4 @@
-//! `Drawing`: draws the faults of a seed.
+//! `Drawing`: generates the faults of a seed.
 
 use std::ops::Range;
 use std::time::Duration;
@@ -38,7 +38,7 @@ pub(crate) struct Drawing {
     pub(crate) pace: Pace,
 }
 
-/// A kind of fault that can be drawn. A draw gives one or several faults.
+/// A kind of fault that can be generated. Each generator returns one or several faults.
 type Draw = fn(&Drawing, &mut Random) -> Vec<Fault>;
 
 /// The kinds, each with its weight.
@@ -57,12 +57,12 @@ const DRAWS: [(u64, Draw); 12] = [
     (2, pause),
 ];
 
-/// How many times faults are drawn.
+/// How many times faults are generated.
 const FEWEST: u64 = 9;
 const MOST: u64 = 14;
 
 impl Drawing {
-    /// Draws faults, ordered by their start.
+    /// Generates faults, ordered by their start.
     pub(crate) fn draw(&self, random: &mut Random) -> Vec<Fault> {
         let count = random.between(FEWEST, MOST);
         // Some seeds prefer one kind of fault, so that it occurs often and overlaps with itself.
@@ -133,7 +133,7 @@ impl Drawing {
         1 + random.index(self.nodes)
     }
 
-    /// Draws one side of a partition: a minority of the nodes, and some of the clients.
+    /// Picks one side of a partition: a minority of the nodes, and some of the clients.
     fn side(&self, random: &mut Random) -> Vec<Site> {
         let mut nodes: Vec<Site> = (1..=self.nodes).map(Site::Node).collect();
         random.shuffle(&mut nodes);
@@ -146,7 +146,7 @@ impl Drawing {
     }
 }
 
-/// Draws a length around `usual`.
+/// Picks a length around `usual`.
 fn around(usual: Duration, random: &mut Random) -> Duration {
     random.duration(usual / 2, usual * 3 / 2)
 }

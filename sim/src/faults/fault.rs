@@ -68,7 +68,7 @@ pub enum Kind {
         /// The path.
         mark: Mark,
     },
-    /// A node's process does nothing, and then goes on as if no time had passed.
+    /// A node's process does nothing, and then resumes as if no time had passed.
     Pause {
         /// Number of the node.
         node: usize,
@@ -312,7 +312,7 @@ impl Fault {
         Self::new(Kind::CutLink { regions })
     }
 
-    /// All nodes of a region crash, and start again at the end. Its clients go on.
+    /// All nodes of a region crash, and start again at the end. Its clients continue.
     pub fn crash_region(region: &str) -> Self {
         let region = region.to_owned();
         Self::new(Kind::CrashRegion { region })

@@ -41,7 +41,7 @@ impl Faults {
         Self(Source::Schedule(Vec::new()))
     }
 
-    /// Each seed draws about a dozen faults of all kinds, which may overlap.
+    /// Each seed generates about a dozen faults of all kinds, which may overlap.
     ///
     /// Some seeds put all of them into the first seconds, so that short tests meet faults, too.
     /// Others spread them over a minute. In the first 0.3 seconds there are none, so that a test

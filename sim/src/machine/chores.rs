@@ -1,4 +1,4 @@
-//! What a real node's maintenance and scrubber threads do by themselves. A simulated node has
+//! What a real node's maintenance and scrubber threads do automatically. A simulated node has
 //! neither.
 
 use dunlin_storage::{Engine, WriteError};
@@ -7,7 +7,7 @@ use super::Machine;
 
 /// Bytes of one step.
 const SLICE_BYTES: u64 = 256 << 10;
-/// An engine that asks for more steps than this at rest never comes to rest.
+/// An engine that asks for more steps than this without load never becomes idle.
 const MOST_STEPS: usize = 10_000;
 
 /// Takes a step of maintenance and one of compaction. Returns whether there is more to do.
@@ -16,7 +16,7 @@ fn maintain(engine: &Engine) -> Result<bool, WriteError> {
 }
 
 impl Machine {
-    /// Lets the engine give back the room that it does not need at rest.
+    /// Lets the engine release the space that it does not need when idle.
     pub(crate) fn tidy(&self) {
         let Some(engine) = self.engine().filter(|_| !self.is_frozen()) else {
             return;

@@ -80,12 +80,12 @@ impl WallClock {
         self.rested_millis += length.as_millis() as i64;
     }
 
-    /// Sets the clock off by `millis`, on top of its usual error, until the fault is mended.
+    /// Sets the clock off by `millis`, on top of its usual error, until the fault is cleared.
     pub(crate) fn step(&mut self, fault: usize, millis: i64) {
         self.steps.push((fault, millis));
     }
 
-    /// Lets the clock gain this many millionths of the time from now on, until the fault is mended.
+    /// Lets the clock gain this many millionths of the time, until the fault is cleared.
     pub(crate) fn drift(&mut self, fault: usize, now: Tick, millionths: i64) {
         self.drifts.push((fault, now, millionths));
     }

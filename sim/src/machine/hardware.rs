@@ -62,7 +62,7 @@ impl Hardware {
         }
     }
 
-    /// Draws how much of what a node reads is not in the page cache: none, some or all of it.
+    /// Samples how much of what a node reads is not in the page cache: none, some or all of it.
     pub(crate) fn set_cold(&self, random: &mut Random) {
         let percent = random.weighted(&[(1, 0), (1, 10), (2, 50), (2, 100)]);
         self.disk.set_cold(percent, random.next());
@@ -98,7 +98,7 @@ impl Hardware {
         self.stand_in.is_none() && self.mounted.is_none()
     }
 
-    /// Draws the duration of one write.
+    /// Samples the duration of one write.
     pub(crate) fn write_time(&mut self) -> Duration {
         let slowdown = self.slowdowns.values().max().copied().unwrap_or_default();
         if slowdown == Duration::MAX {
@@ -112,15 +112,15 @@ impl Hardware {
 
     // ---- faults
 
-    /// Makes each access take longer by `slowdown`, until the fault is mended.
+    /// Makes each access take longer by `slowdown`, until the fault is cleared.
     pub(crate) fn slow_disk(&mut self, fault: usize, slowdown: Duration) {
         self.slowdowns.insert(fault, slowdown);
     }
 
-    /// Leaves room for no more than a few writes, until the fault is mended.
+    /// Leaves space for no more than a few writes, until the fault is cleared.
     pub(crate) fn fill_disk(&mut self, fault: usize) {
         let left = if self.copies_on_write {
-            // The same room would do for each write.
+            // The same space would do for each write.
             0
         } else {
             self.random.below(16 << 10)
@@ -131,13 +131,13 @@ impl Hardware {
         self.fillers.insert(fault);
     }
 
-    /// Lets all reads fail or return wrong bytes, until the fault is mended.
+    /// Lets all reads fail or return wrong bytes, until the fault is cleared.
     pub(crate) fn break_reads(&mut self, fault: usize, is_garbled: bool) {
         self.bad_reads.insert(fault, is_garbled);
         self.apply_bad_reads();
     }
 
-    /// Lets reads come back short, until the fault is mended.
+    /// Lets reads come back short, until the fault is cleared.
     pub(crate) fn shorten_reads(&mut self, fault: usize) {
         self.shorteners.insert(fault);
         self.disk.shorten_reads(Some(self.random.next()));

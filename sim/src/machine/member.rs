@@ -44,13 +44,13 @@ impl Machine {
         self.role.set(Role::Member);
     }
 
-    /// Replaces the program by one that knows versions up to this one. A node that runs goes on
+    /// Replaces the binary by one that knows versions up to this one. A node that runs continues
     /// with the one that it has.
     pub(crate) fn install(&self, program: Version) {
         self.program.set(program);
     }
 
-    /// The newest version that the installed program knows.
+    /// The newest version that the installed binary knows.
     pub(crate) fn program(&self) -> Version {
         self.program.get()
     }

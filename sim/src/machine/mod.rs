@@ -1,7 +1,7 @@
 //! `Machine`: a machine of the cluster, which runs the server as production starts it.
 //!
 //! Its [`hardware`] outlives the server. [`Machine::host`] runs the server, and restarts it as an
-//! operator would if it cannot go on.
+//! operator would if it cannot continue.
 
 mod admissions;
 pub(crate) mod certificates;
@@ -50,7 +50,7 @@ use crate::random::Random;
 use crate::site::Site;
 use crate::trace::seconds;
 
-/// Pause before another start of a node that refused to start.
+/// Backoff before another start of a node that refused to start.
 const NEXT_TRY: Duration = Duration::from_millis(500);
 
 /// Downtime of a node whose volume is exchanged.
@@ -78,7 +78,7 @@ pub(crate) struct Parts {
 pub(crate) struct Machine {
     number: usize,
     role: Cell<Role>,
-    /// The newest version of the program with which the node starts next.
+    /// The newest version of the binary with which the node starts next.
     program: Cell<Version>,
     config: Config,
     identity: RefCell<Identity>,
@@ -315,7 +315,7 @@ impl Machine {
 
     // ---- the process
 
-    /// Runs the machine for as long as the simulation goes on.
+    /// Runs the machine for as long as the simulation runs.
     pub(crate) async fn host(self: Rc<Self>) {
         let mut process = None::<Process>;
         let mut repair = None::<std::pin::Pin<Box<tokio::time::Sleep>>>;
@@ -369,7 +369,7 @@ impl Machine {
         }
     }
 
-    /// Returns after how long an operator restarts the node, if it cannot go on.
+    /// Returns after how long an operator restarts the node, if it cannot continue.
     fn failure(&self) -> Option<Duration> {
         let excuse = self.excuse.get();
         let is_on_own = self.hardware().is_on_own_volume();

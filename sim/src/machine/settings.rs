@@ -18,7 +18,7 @@ pub(crate) struct Settings {
     pub(crate) coordinator: CoordinatorConfig,
     pub(crate) replica: ReplicaConfig,
     pub(crate) times: Times,
-    /// The newest version that the machine's first program knows.
+    /// The newest version that the machine's first binary knows.
     pub(crate) program: Version,
     /// Whether the file system copies on write. A full disk then refuses writes at once. Others
     /// still take what is allocated ahead of the log, which is more than most tests write.

@@ -297,7 +297,7 @@ impl Network {
             });
     }
 
-    /// Draws whether one of the present noises concerns a packet, and counts the hit.
+    /// Samples whether one of the present noises concerns a packet, and counts the hit.
     fn happens(&mut self, share: impl Fn(&Noise) -> f64) -> bool {
         for (fault, effect) in &self.effects {
             if let Effect::Noise(noise) = effect
@@ -331,8 +331,8 @@ impl Network {
         self.happens(|noise| noise.loss).then_some("lost")
     }
 
-    /// Draws when a packet arrives. Packets do not overtake each other on a path, except for those
-    /// that a fault makes late. QUIC takes a packet for lost if several later ones arrive first.
+    /// Samples when a packet arrives. Packets do not overtake each other on a path, unless a fault
+    /// delays them. QUIC takes a packet for lost if several later ones arrive first.
     fn due(&mut self, now: Tick, from: Site, to: Site) -> Tick {
         let due = now + self.latency(from, to);
         if self.happens(|noise| noise.late) {
@@ -343,7 +343,7 @@ impl Network {
         *last
     }
 
-    /// Draws how long a packet takes.
+    /// Samples how long a packet takes.
     fn latency(&mut self, from: Site, to: Site) -> Duration {
         let usual = self.distances.between(from, to);
         let chance = self.random.fraction();

@@ -69,7 +69,7 @@ pub enum Fate {
     Refused,
     /// The client gave up. A write may have taken effect, and may still do so.
     Unknown,
-    /// It was under way when the run ended.
+    /// It was in flight when the run ended.
     Unfinished,
 }
 

@@ -61,7 +61,7 @@ fn sample() -> Timeline {
     }
 }
 
-/// Returns the data that the script draws.
+/// Returns the data that the script generates.
 fn data(page: &str) -> serde_json::Value {
     let (_, rest) = page.split_once("id=\"data\">").expect("the page has data");
     let (data, _) = rest.split_once("</script>").expect("the data ends");

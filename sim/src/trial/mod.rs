@@ -1,7 +1,7 @@
 //! The trial of Dunlin itself: clients that use every feature while everything fails, and the judge
 //! of what they were told.
 //!
-//! A seed draws a `plan`: a subset of all [`Part`]s, and its sizes. `users` and an `operator`
+//! A seed generates a `plan`: a subset of all [`Part`]s, and its sizes. `users` and an `operator`
 //! `play` it in rounds, while an `observer` looks into the machines. All note facts in the
 //! `journal`, on which the `judge` gives a [`Verdict`]. The checks must catch each [`canary`].
 

@@ -55,7 +55,7 @@ struct Cast {
     tenant: Option<Rc<Tenant>>,
 }
 
-/// Plays all rounds. Returns `None` if the run cannot go on, and the journal then says why.
+/// Plays all rounds. Returns `None` if the run cannot continue, and the journal then says why.
 pub(super) async fn play(journal: Rc<Journal>, random: &Random) -> Option<()> {
     let mut cast = Box::pin(Cast::connect(journal.clone(), random)).await;
     spawn_local(observer::observe(journal.clone()));

@@ -80,7 +80,7 @@ pub(super) async fn verify(journal: &Journal, client: &Client, space: usize) {
             .any(|range| range.contains(&it.key.as_bytes().to_vec()))
     };
     let attempt = async || -> Result<Vec<usize>> {
-        // An acknowledged serial write may exist only as pendings, which are no records yet.
+        // An acknowledged serial write may exist only as pending proposals, not yet as records.
         let mut decided = keys.clone();
         decided.retain(|key| {
             journal

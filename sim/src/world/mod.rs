@@ -1,6 +1,6 @@
 //! `World`: a cluster on simulated machines, its network, and the faults of a run.
 //!
-//! The world runs in the runtime in which its machines are [started](World::start). It draws no
+//! The world runs in the runtime in which its machines are [started](World::start). It generates no
 //! faults itself: its caller [plays](World::play) them.
 
 mod client;
@@ -74,7 +74,7 @@ impl Shape {
 
 /// What a world is made of.
 pub(crate) struct Setup {
-    /// The addresses of the nodes, and of the spare machines behind them.
+    /// The addresses of the nodes, and of the spare machines after them.
     pub(crate) addresses: Vec<SocketAddr>,
     /// The number of nodes that found the cluster.
     pub(crate) founders: usize,
@@ -115,7 +115,7 @@ pub(crate) struct World {
     clients: Cell<usize>,
     /// All faults, including those that are only planned.
     faults: RefCell<Vec<Played>>,
-    /// The crashes and pauses that the test causes by itself.
+    /// The crashes and pauses that the test causes itself.
     by_hand: RefCell<Vec<Played>>,
     /// Takes the tasks of faults, if a host of their own runs them.
     fault_host: OnceCell<UnboundedSender<trouble::Task>>,
@@ -323,7 +323,7 @@ impl World {
         self.notes.borrow_mut().push((self.now(), text));
     }
 
-    /// Draws a number that the seed decides.
+    /// Returns a random number that the seed decides.
     pub(crate) fn draw(&self) -> u64 {
         self.random.borrow_mut().next()
     }

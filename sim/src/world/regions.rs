@@ -8,7 +8,7 @@ use dunlin_protocol::{Change, NodeId};
 use super::{ONLY_REGION, World};
 use crate::site::Site;
 
-/// Pause between two requests to give a region up.
+/// Delay between two requests to give a region up.
 const ASK_AGAIN: Duration = Duration::from_millis(500);
 
 impl World {

@@ -14,7 +14,7 @@ pub(crate) struct Seen {
     pub(crate) client: usize,
     pub(crate) asked: Asked,
     pub(crate) began: Tick,
-    /// `None` while it is under way, and if the client gave it up.
+    /// `None` while it is in flight, and if the client gave it up.
     pub(crate) ended: Option<(Tick, Response)>,
 }
 

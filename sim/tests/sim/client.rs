@@ -14,7 +14,7 @@ use tokio::time::timeout;
 /// The longest time that settling may take, with a little more for the last step.
 const SETTLING: Duration = Duration::from_secs(16);
 
-/// Draws a time from 1 ms up to `most`, short ones as often as long ones.
+/// Picks a time from 1 ms up to `most`, short ones as often as long ones.
 fn brief(net: &Net, most: u64) -> Duration {
     let most = most >> (net.random() % 8);
     Duration::from_millis(1 + net.random() % most.max(1))

@@ -1,4 +1,4 @@
-//! Links that cross an ocean, and lose packets.
+//! Links that cross a WAN, and lose packets.
 
 use std::time::Duration;
 

@@ -47,7 +47,7 @@ async fn work(net: Net, client: Client, place: usize, ledger: &RefCell<Ledger>, 
         let request = client.lock("report").ttl(LEASE);
         let patience = (net.random() % 4) as u32 * SECOND;
         let acquired = match net.random() % 4 {
-            // The future may be dropped with a request under way.
+            // The future may be dropped with a request in flight.
             0 => timeout(patience / 200, request.within(patience)).await.ok(),
             _ => Some(request.within(patience).await),
         };
@@ -78,7 +78,7 @@ async fn work(net: Net, client: Client, place: usize, ledger: &RefCell<Ledger>, 
                 assert_eq!(lock.token(), token);
             }
             if let Some(lock) = Rc::into_inner(lock).filter(|_| net.random().is_multiple_of(2)) {
-                // If this fails, the lease ends.
+                // If this fails, the lease expires.
                 let _ = lock.release().await;
             }
         }
@@ -101,7 +101,7 @@ async fn holders_take_turns(net: Net, is_fenced: bool) -> Result {
     });
     workers.join().await?;
 
-    // Whatever the faults have left behind ends with its lease.
+    // Whatever the faults have left behind expires with its lease.
     net.healed().await;
     let last = clients[0].lock("report").within(5 * LEASE).await?;
     let mut ledger = ledger.borrow_mut();

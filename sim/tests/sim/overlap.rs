@@ -6,8 +6,8 @@ use dunlin_sim::{Cluster, Fault, Faults, Net, Result};
 
 const SECOND: Duration = Duration::from_secs(1);
 
-/// Returns how long a write takes. The first one may come just in time for a sync that is under
-/// way, so this returns the longer one of two.
+/// Returns how long a write takes. The first one may come just in time for a sync that is in
+/// progress, so this returns the longer one of two.
 async fn write_time(net: &Net) -> Result<Duration> {
     let client = net.client().await?;
     let start = net.elapsed();

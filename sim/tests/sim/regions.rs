@@ -51,7 +51,7 @@ async fn timed<T>(net: &Net, request: impl IntoFuture<Output = T>) -> (T, Durati
     (request.await, net.elapsed() - began)
 }
 
-/// Returns how many times a request crosses the ocean and back.
+/// Returns how many times a request crosses the WAN and back.
 async fn crossings<T>(
     net: &Net,
     request: impl IntoFuture<Output = Result<T, Error>>,

@@ -10,7 +10,7 @@ use dunlin_sim::{Cluster, Faults, Net, Result};
 
 const PAUSE: Duration = Duration::from_millis(100);
 
-/// Returns all keys of a scan with their values. After an error, it goes on at the cursor.
+/// Returns all keys of a scan with their values. After an error, it resumes at the cursor.
 async fn list(net: &Net, scan: Scan) -> Vec<(String, String)> {
     let (mut pages, mut all) = (scan.pages(), Vec::new());
     loop {

@@ -89,7 +89,7 @@ pub(crate) fn read_at(
     match wait {
         Wait::Allowed => read_past_damage(file, offset, buffer).map(Some),
         Wait::Never => match file.try_read_at(offset, buffer) {
-            // A read that may wait finds out whether the error lasts.
+            // A read that may wait finds out whether the error is permanent.
             Err(error) if is_unreadable(&error) => Ok(None),
             tried => tried,
         },
@@ -205,7 +205,7 @@ pub(crate) fn write_zeros(file: &dyn DiskFile, offset: u64, len: u64) -> io::Res
     Ok(())
 }
 
-/// Makes a file at least `len` bytes long. The new part has room on the disk and reads as zeros.
+/// Makes a file at least `len` bytes long. The new part has space on the disk and reads as zeros.
 /// Existing bytes are never touched. After an error the file is as long as before.
 pub(crate) fn grow(file: &dyn DiskFile, len: u64) -> io::Result<()> {
     let end = file.len()?;
@@ -225,13 +225,13 @@ pub(crate) fn grow(file: &dyn DiskFile, len: u64) -> io::Result<()> {
     })
 }
 
-/// Allocates room by writing zeros, for file systems that have no other way.
+/// Allocates space by writing zeros, for file systems that have no other way.
 fn write_room(file: &dyn DiskFile, from: u64, len: u64) -> io::Result<()> {
     // If this sync fails, earlier writes may be lost. That is worse than a full disk, so the error
     // has another kind.
     file.sync().map_err(io::Error::other)?;
     write_zeros(file, from, len)?;
-    // A network file system or a thin volume only promises room until this succeeds.
+    // A network file system or a thin volume only promises space until this succeeds.
     file.sync()
 }
 

@@ -57,7 +57,7 @@ struct State {
 #[derive(Default)]
 struct Inode {
     bytes: Vec<u8>,
-    /// How many of `bytes` have room on the disk.
+    /// How many of `bytes` fit on the disk.
     allocated: u64,
     synced: Vec<u8>,
     unsynced: Vec<Change>,
@@ -120,7 +120,7 @@ impl MemoryDisk {
         state.faults = Faults::default();
     }
 
-    /// Simulates a killed process on a machine that goes on. All changes are still there, and
+    /// Simulates a killed process on a machine that stays up. All changes are still there, and
     /// unsynced ones stay unsynced. Older handles no longer work, planned faults stay, and a stop
     /// that was reached is over.
     pub fn kill(&self) {

@@ -82,9 +82,9 @@ pub trait DiskFile: Send + Sync {
     fn is_empty(&self) -> io::Result<bool> {
         Ok(self.len()? == 0)
     }
-    /// Cuts the file to a length, and frees the room after it.
+    /// Cuts the file to a length, and frees the space after it.
     fn truncate(&self, len: u64) -> io::Result<()>;
-    /// Allocates room, so that a write there cannot find the disk full. Until it is written, it
+    /// Allocates space, so that a write there cannot find the disk full. Until it is written, it
     /// reads as zeros. If the disk is full, a part may stay allocated. The error is
     /// [`io::ErrorKind::Unsupported`] if the file system cannot do this.
     fn preallocate(&self, offset: u64, len: u64) -> io::Result<()>;

@@ -1,7 +1,7 @@
-//! `Reserve`: a file that keeps room on the disk.
+//! `Reserve`: a file that keeps space on the disk.
 //!
 //! The file RESERVE is allocated and never written. When something important finds the disk full,
-//! the file is cut to nothing, and its room is free.
+//! the file is cut to nothing, and its space is free.
 
 use std::io;
 use std::sync::Arc;
@@ -16,12 +16,12 @@ pub(crate) const RESERVE: &str = "RESERVE";
 pub(crate) struct Reserve {
     file: Option<Arc<dyn DiskFile>>,
     len: u64,
-    /// Maintenance or the log uses the room now.
+    /// Maintenance or the log uses the reserved space now.
     pub(crate) is_lent: bool,
 }
 
 impl Reserve {
-    /// Whether there is room that can be lent.
+    /// Whether there is space that can be lent.
     pub(crate) fn has_room(&self) -> bool {
         self.len > 0 && !self.is_lent
     }
@@ -30,7 +30,7 @@ impl Reserve {
         self.len
     }
 
-    /// Gives the room back to the disk, for maintenance or the log. Returns `false` if there is
+    /// Releases the space to the disk, for maintenance or the log. Returns `false` if there is
     /// none.
     pub(crate) fn lend(&mut self) -> Result<bool, WriteError> {
         let Some(file) = self.file.as_ref().filter(|_| self.has_room()) else {
@@ -74,7 +74,7 @@ impl Reserve {
     }
 }
 
-/// Removes the file that an earlier process left. Recovery may need its room.
+/// Removes the file that an earlier process left. Recovery may need its space.
 pub(crate) fn remove_reserve(disk: &dyn Disk) -> Result<(), OpenError> {
     match disk.remove(RESERVE) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(OpenError::io(RESERVE)(error)),

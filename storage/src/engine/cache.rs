@@ -53,8 +53,8 @@ impl Engine {
         });
     }
 
-    /// Caches the entries of the memtable that was flushed last, while there is room. The flush has
-    /// left out `discards`. Only maintenance calls this, so no later flush is installed meanwhile.
+    /// Caches the entries of the memtable that was flushed last, while there is space. The flush
+    /// has left out `discards`. Only maintenance calls this, so no later flush intervenes.
     pub(super) fn cache_flushed(&self, flushed: &Frozen, discards: &Discards) {
         for (number, shard) in flushed.shards().iter().enumerate() {
             let mut entries = shard.entries().peekable();

@@ -21,7 +21,7 @@ impl Engine {
         self.backpressure.poison(cause);
     }
 
-    /// Whether the disk was full when the engine last allocated room. Cheap.
+    /// Whether the disk was full when the engine last allocated space. Cheap.
     pub fn is_disk_full(&self) -> bool {
         self.backpressure.is_disk_full()
     }

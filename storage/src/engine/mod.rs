@@ -61,7 +61,7 @@ use crate::table::BlockCache;
 ///   [`load`](Self::load) and [`scan`](Self::scan).
 /// - **Comparing replicas:** [`root_as_of`](Self::root_as_of) is the digest of what a partition
 ///   holds, [`changes`](Self::changes) lists what was written after a position, and
-///   [`unsettled_keys`](Self::unsettled_keys) what has a pending.
+///   [`unsettled_keys`](Self::unsettled_keys) what has a pending proposal.
 /// - **Large records:** [`stage`](Self::stage) them first, then call
 ///   [`update_staged`](Self::update_staged).
 /// - **Durability:** `update` appends in memory only. It wakes the writer thread
@@ -74,7 +74,7 @@ use crate::table::BlockCache;
 ///   [`sync_written`](Self::sync_written) in time. When the log falls idle, it calls
 ///   [`sync_mark`](Self::sync_mark).
 /// - **Expiry:** find what has [`expired`](Self::expired), [`store_stub`](Self::store_stub) for it,
-///   and [`reclaim`](Self::reclaim) the room.
+///   and [`reclaim`](Self::reclaim) the space.
 /// - **Giving up data:** [`discard`](Self::discard) what nobody will read again. It is gone when
 ///   [`discarded`](Self::discarded) no longer names it.
 /// - **Maintenance:** another thread calls [`maintain`](Self::maintain) while there is something to
@@ -105,7 +105,7 @@ pub struct Engine {
     /// all shards are locked if the memtable is frozen.
     view: RwLock<Arc<View>>,
     blocks: BlockCache,
-    /// Whether no program that lacks compression will open the directory.
+    /// Whether no binary that lacks compression will open the directory.
     may_compress: AtomicBool,
     /// Number of keys that are held.
     keys: AtomicU64,

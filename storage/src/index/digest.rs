@@ -130,9 +130,9 @@ impl PartitionDigest {
 
     /// The leaves that have an unsettled register, a bit for each, the lowest for the first leaf.
     ///
-    /// A register is unsettled if it has a pending, or a promise while its ballot is zero. Replicas
-    /// with the same digest of a leaf hold the same only if the leaf is settled at all of them
-    /// (docs/protocol.md 1.9).
+    /// A register is unsettled if it has a pending proposal, or a promise while its ballot is zero.
+    /// Replicas with the same digest of a leaf hold the same only if the leaf is settled at all of
+    /// them (docs/protocol.md 1.9).
     pub fn unsettled(&self) -> u64 {
         self.unsettled
     }
@@ -161,7 +161,7 @@ pub(crate) fn version(register: &Register<Place>) -> Option<(Stamp, Ballot)> {
         .map(|held| (held.head.stamp, register.ballot))
 }
 
-/// Whether a register has a pending, or a promise while its ballot is zero (docs/protocol.md 1.9).
+/// Whether a register has a pending proposal, or a promise and no ballot (docs/protocol.md 1.9).
 pub(crate) fn is_unsettled(register: &Register<Place>) -> bool {
     register.pending.is_some() || !register.promised.is_zero() && register.ballot.is_zero()
 }

@@ -2,17 +2,17 @@
 //!
 //! Each flush writes the digests, as they were when its memtable was frozen, to a new
 //! [blob](crate::store_blob) `tables/<id>.dig`, which the manifest names. Replay of the log
-//! continues from there. If the file is damaged, or a flush had no room for it on a full disk, the
+//! continues from there. If the file is damaged, or a flush had no space for it on a full disk, the
 //! digests are made from the tables.
 //!
 //! The contents, little-endian: 3 (4), 0xffffffff (4), format version, 5 (4); the number of digests
 //! (4); for each its partition (2), keyspace (4), number of keys (8), of records (8), and of those
 //! with a value (8), the length of the keys and values of these (8), its root (16), the number of
-//! unsettled registers (8), and of those with a pending (8).
+//! unsettled registers (8), and of those with a pending proposal (8).
 //!
 //! Versions 1 to 4 begin with their number, followed by the number of digests. Up to 3 they counted
-//! too little, so every program ignores them and makes the digests from the tables. The first 3
-//! makes a program that knows only version 4 do that, too. Version 4 has, instead of the root and
+//! too little, so every binary ignores them and makes the digests from the tables. The first 3
+//! makes a binary that knows only version 4 do that, too. Version 4 has, instead of the root and
 //! what follows it, a bit for each leaf that is not zero (8), these leaves (16 each), a bit for
 //! each leaf with unsettled registers (8), and their numbers (4 each).
 

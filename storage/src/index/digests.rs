@@ -25,8 +25,8 @@ pub(crate) struct Summary {
     pub(crate) bytes: u64,
     /// The number of unsettled registers.
     pub(crate) unsettled: u64,
-    /// The number of those that have a pending. It may be too high if it came from a file of
-    /// version 4, but it never exceeds `unsettled`.
+    /// The number of those that have a pending proposal. It may be too high if it came from a file
+    /// of version 4, but it never exceeds `unsettled`.
     pub(crate) pendings: u64,
 }
 

@@ -2,7 +2,7 @@
 //!
 //! A cached block of 4 KiB would keep some thirty entries in memory for the one that is read. Here
 //! that entry is kept alone, and is found with two or three cache misses of the processor. Only
-//! while there is room, the other entries of a block that is read twice are cached, too, or all
+//! while there is space, the other entries of a block that is read twice are cached, too, or all
 //! that [`Options::fills_cache`](crate::Options::fills_cache) names. A key that is in no table,
 //! though the filters let it pass, is cached as a forgotten one.
 //!
@@ -136,8 +136,8 @@ impl EntryCache {
         }
     }
 
-    /// Sets how many bytes the cache may take, and frees what is beyond that. It keeps room for its
-    /// index and two chunks.
+    /// Sets how many bytes the cache may take, and frees what is beyond that. It keeps space for
+    /// its index and two chunks.
     pub(crate) fn limit(&mut self, max_bytes: u64) {
         if self.max_bytes > 0 {
             let least = self.buckets.len().max(1) * size_of::<Bucket>() + 2 * self.chunk_len();
@@ -191,7 +191,7 @@ impl EntryCache {
         }
     }
 
-    /// Whether there is room that no entry has to leave for.
+    /// Whether there is space without evicting an entry.
     pub(crate) fn has_room(&self) -> bool {
         self.held < self.max_chunks() || !self.sparse.is_empty()
     }
@@ -263,8 +263,8 @@ impl EntryCache {
         self.dead[chunk] as usize >= self.chunk_len() / 2
     }
 
-    /// Removes some of the keys that `is_gone` names, in little time. Begin with `from` 0, and go
-    /// on with what this returns, until it returns `None`. The cache may change in between.
+    /// Removes some of the keys that `is_gone` names, in little time. Begin with `from` 0, and
+    /// continue with what this returns, until it returns `None`. The cache may change in between.
     pub(crate) fn remove_some(
         &mut self,
         from: u32,
@@ -285,7 +285,7 @@ impl EntryCache {
         next
     }
 
-    /// Frees the chunks for which there is no room any more.
+    /// Frees the chunks for which there is no space any more.
     fn free_chunks(&mut self) {
         while self.held > self.max_chunks() {
             let oldest = self.oldest();
@@ -359,7 +359,7 @@ impl EntryCache {
         } else {
             self.filling = self.oldest();
             let old = std::mem::replace(&mut self.chunks[self.filling], new);
-            // Only half of it, so that there is room for new entries.
+            // Only half of it, so that there is space for new entries.
             self.keep(self.filling, &old, self.chunk_len() / 2, Keep::Read);
         }
     }
@@ -409,7 +409,7 @@ impl EntryCache {
         }
     }
 
-    /// Makes the index larger by a quarter, if that leaves room for two chunks.
+    /// Makes the index larger by a quarter, if that leaves space for two chunks.
     fn grow_index(&mut self) {
         let buckets = self.buckets.len() + self.buckets.len() / 4 + 1;
         if self.max_bytes.saturating_sub(buckets * size_of::<Bucket>()) >> self.chunk_bits < 2 {

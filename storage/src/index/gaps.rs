@@ -65,7 +65,7 @@ impl Gaps {
         Some(&self.keys[gap.at as usize..][..gap.len.into()])
     }
 
-    /// Notes the first key of a partition, if there is room. Prefixes must come in order.
+    /// Notes the first key of a partition, if there is space. Prefixes must come in order.
     pub(crate) fn note(&mut self, table: TableId, prefix: Prefix, key: &[u8]) {
         let (Ok(len), true) = (u16::try_from(key.len()), self.bytes < PAGE_BYTES) else {
             return;

@@ -11,7 +11,7 @@
 //! | ballot (16) | BALLOT; otherwise zero |
 //! | the record | RECORD |
 //! | stored_at, as its distance from the wall time of the record's stamp, or from zero without a record (varint, zigzag) | STORED_AT; otherwise zero |
-//! | the pending ballot (16) and record | PENDING |
+//! | the pending ballot (16) and record | pending |
 //!
 //! A record begins with a byte of flags of its own, and its stamp (16). Version (16), op id (16)
 //! and reach (16) follow if VERSION, OP_ID and REACH say so, and are equal to the stamp otherwise.
@@ -155,7 +155,7 @@ impl<'a> Indexed<'a> {
         })
     }
 
-    /// Whether an encoded entry has a pending.
+    /// Whether an encoded entry has a pending proposal.
     #[inline]
     pub(crate) fn has_pending(bytes: &[u8]) -> bool {
         bytes.first().is_some_and(|flags| flags & PENDING != 0)

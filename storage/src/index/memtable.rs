@@ -277,8 +277,8 @@ impl Memtable {
         (0..self.shards.len()).map(of_shard).sum()
     }
 
-    /// How many lookups found their key in the cache, and how many went on to frozen memtables and
-    /// tables.
+    /// How many lookups found their key in the cache, and how many fell through to frozen memtables
+    /// and tables.
     pub(crate) fn hot_looks(&self) -> (u64, u64) {
         let shards = self.shards.iter().map(|shard| {
             shard

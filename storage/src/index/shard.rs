@@ -230,7 +230,7 @@ impl Shard {
             let both = first[..shared].iter().zip(self.key(*slot));
             both.take_while(|(a, b)| a == b).count()
         });
-        // Keys are scattered in memory. Eight bytes of each, behind what all of them share, decide
+        // Keys are scattered in memory. Eight bytes of each, after what all of them share, decide
         // most comparisons without a look there.
         let mut heads: Vec<(u64, u32)> = slots
             .iter()
@@ -271,8 +271,8 @@ impl Shard {
         }
     }
 
-    /// Makes room for `len` more bytes. The arena grows by quarters, because doubling could take
-    /// twice the memory that is counted.
+    /// Reserves space for `len` more bytes. The arena grows by quarters, because doubling could
+    /// take twice the memory that is counted.
     fn reserve(&mut self, len: usize) {
         if self.arena.capacity() - self.arena.len() < len {
             self.arena.reserve_exact(len.max(self.arena.len() / 4));

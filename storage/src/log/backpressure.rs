@@ -7,10 +7,10 @@
 //! - if its frame is larger than a segment,
 //! - if memtables take more memory than flushes and compactions keep up with,
 //! - if more bytes wait for the disk than the options allow,
-//! - if the room that is allocated ahead of the log does not hold it.
+//! - if the space that is allocated ahead of the log does not hold it.
 //!
-//! Some writes are **exempt**: promises, commits, deletes, and the cluster's own keys. They must go
-//! on while other writes wait, so they have higher limits and may use the reserve of a full disk.
+//! Some writes are **exempt**: promises, commits, deletes, and the cluster's own keys. They must
+//! proceed while others wait, so they have higher limits and may use the reserve of a full disk.
 
 use std::error::Error;
 use std::sync::OnceLock;
@@ -36,7 +36,8 @@ pub(crate) struct Backpressure {
     is_disk_full: AtomicBool,
     level0_tables: AtomicUsize,
     has_too_much_garbage: AtomicBool,
-    /// What memtables may take after a rest, until the writer thread has allocated more room.
+    /// What memtables may take after an idle period, until the writer thread has allocated more
+    /// space.
     rested_limit: AtomicU64,
     /// What memtables may take while the writer thread slows clients down.
     paced_limit: AtomicU64,
@@ -60,7 +61,7 @@ pub(crate) struct Load {
 /// Why a write is not admitted.
 pub(crate) struct Refusal {
     pub(crate) error: WriteError,
-    /// Whether the writer thread can help, by allocating room or by setting its limits anew.
+    /// Whether the writer thread can help, by allocating space or by setting its limits anew.
     pub(crate) wants_room: bool,
 }
 
@@ -158,7 +159,7 @@ impl Backpressure {
         let rested_limit = self.rested_limit.load(Ordering::Relaxed);
         let (is_behind, limit) = if is_exempt {
             // After a rest, exempt writes may fill half of the log's reserve before maintenance
-            // comes. The room that is kept for a flush covers that.
+            // comes. The space that is kept for a flush covers that.
             (
                 false,
                 (4 * self.memtable_bytes)
@@ -241,12 +242,12 @@ impl Backpressure {
         self.has_too_much_garbage.load(Ordering::Relaxed)
     }
 
-    /// Sets what memtables may take after a rest; `u64::MAX` lifts the limit.
+    /// Sets what memtables may take after an idle period; `u64::MAX` lifts the limit.
     pub(crate) fn set_rested_limit(&self, bytes: u64) {
         self.rested_limit.store(bytes, Ordering::Relaxed);
     }
 
-    /// Whether little room is allocated, because the engine was at rest.
+    /// Whether little space is allocated, because the engine was idle.
     pub(crate) fn has_rested_limit(&self) -> bool {
         self.rested_limit.load(Ordering::Relaxed) < u64::MAX
     }

@@ -348,7 +348,7 @@ impl Head {
 }
 
 impl Batch {
-    /// Writes the batch to the room that was left for it at the start of `run`.
+    /// Writes the batch to the space that was left for it at the start of `run`.
     pub(crate) fn write(&self, run: &mut [u8], segment: SegmentId, offset: u64) {
         let item = &mut run[..BATCH_LEN];
         item[HEAD_LEN..HEAD_LEN + 8].copy_from_slice(&self.synced_upto.to_le_bytes());

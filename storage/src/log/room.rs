@@ -1,4 +1,4 @@
-//! How much room is allocated on the disk ahead of the log.
+//! How much space is allocated on the disk ahead of the log.
 
 use crate::log::frame::MAX_FRAME_LEN;
 use crate::log::segment::SEGMENT_HEADER_LEN;
@@ -6,7 +6,7 @@ use crate::options::Options;
 
 /// Files are allocated in steps of this length, or of a quarter of a segment if that is less.
 pub(crate) const ALLOCATION_STEP: u64 = 1 << 20;
-/// What may be written after a rest before the writer thread makes more room.
+/// What may be written after an idle period before the writer thread allocates more space.
 const AHEAD_AT_REST: u64 = 512 << 10;
 
 impl Options {
@@ -21,7 +21,7 @@ impl Options {
         len.next_multiple_of(64 << 10).min(self.segment_bytes)
     }
 
-    /// The room ahead of the log while something is written.
+    /// The space ahead of the log while something is written.
     ///
     /// Between two steps of the writer thread, at most `pending_limit_bytes` are appended. In
     /// addition, a frame that no longer fits leaves the end of its segment unused.
@@ -30,13 +30,13 @@ impl Options {
         self.pending_limit_bytes + self.disk_reserve_bytes + unused
     }
 
-    /// The room ahead of the log at rest. It does not cover the unused end of a segment, because
-    /// the next segment has as much room again.
+    /// The space ahead of the log when idle. It does not cover the unused end of a segment, because
+    /// the next segment has as much space again.
     pub(crate) fn room_at_rest(&self) -> u64 {
         self.disk_reserve_bytes + self.ahead_at_rest()
     }
 
-    /// What may be written after a rest before the writer thread makes more room.
+    /// What may be written after an idle period before the writer thread allocates more space.
     pub(crate) fn ahead_at_rest(&self) -> u64 {
         self.pending_limit_bytes.min(AHEAD_AT_REST)
     }

@@ -1,6 +1,6 @@
 //! Segments: files of the log, and cold files with large records.
 //!
-//! A segment begins with a header of [`SEGMENT_HEADER_LEN`] bytes. Behind it come the items that
+//! A segment begins with a header of [`SEGMENT_HEADER_LEN`] bytes. After it come the items that
 //! [`frame`](crate::log::frame) describes. Numbers are little-endian:
 //!
 //! | bytes | field |

@@ -23,7 +23,7 @@ use crate::error::is_disk_full;
 pub(crate) const SYNCED: &str = "SYNCED";
 const LEN: usize = 12;
 
-/// The open file. There is none if the disk had no room for it.
+/// The open file. There is none if the disk had no space for it.
 #[derive(Default)]
 pub(crate) struct SyncedMark(Option<Arc<dyn DiskFile>>);
 
@@ -55,7 +55,7 @@ impl SyncedMark {
         unless_full(self.0.as_deref().map_or(Ok(()), |file| file.truncate(0)))
     }
 
-    /// Stores the position durably, if the disk has room. Creates the file if it is not open.
+    /// Stores the position durably, if the disk has space. Creates the file if it is not open.
     pub(crate) fn store(&mut self, disk: &dyn Disk, position: u64) -> io::Result<()> {
         let mut store = || {
             let file = self.0.clone().map_or_else(|| disk.create(SYNCED), Ok)?;

@@ -4,7 +4,7 @@
 //! that has gathered by then is one batch, which is written and synced in one go (group commit).
 //! The next batch gathers meanwhile.
 //!
-//! Room on the disk is allocated ahead of the tail, so a frame that is admitted always fits.
+//! Space on the disk is allocated ahead of the tail, so a frame that is admitted always fits.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -32,7 +32,7 @@ pub(crate) struct SegmentTail {
 /// What a frame asks of the log.
 #[derive(Clone, Copy)]
 pub(crate) struct Demand {
-    /// It goes on while other writes are refused. See [`Backpressure`].
+    /// It proceeds while other writes are refused. See [`Backpressure`].
     pub(crate) is_exempt: bool,
     /// It has to be synced, whatever the options say.
     pub(crate) must_sync: bool,
@@ -40,7 +40,7 @@ pub(crate) struct Demand {
     pub(crate) is_commit: bool,
 }
 
-/// The room that is allocated ahead of the log.
+/// The space that is allocated ahead of the log.
 pub(crate) struct Room {
     /// Allocated and unused bytes.
     pub(crate) bytes: u64,
@@ -62,11 +62,11 @@ struct State {
     /// The position at which the last run ends that the writer thread has taken.
     previous_end: u64,
     end: u64,
-    /// A write was refused for lack of room, and the writer thread has to make some.
+    /// A write was refused for lack of space, and the writer thread has to make some.
     wants_room: bool,
     /// Nothing was appended since the owner called [`Engine::rest`](crate::Engine::rest).
     is_at_rest: bool,
-    /// The writer thread will look for another batch by itself, so nobody has to wake it.
+    /// The writer thread will look for another batch anyway, so nobody has to wake it.
     is_writer_busy: bool,
     /// The owner has called [`Engine::defer_commits`](crate::Engine::defer_commits).
     defers_commits: bool,
@@ -87,7 +87,7 @@ impl State {
         std::iter::once(&self.active).chain(&self.spares)
     }
 
-    /// Begins a run at the end of the active segment, with room for its batch item.
+    /// Begins a run at the end of the active segment, with space for its batch item.
     fn begin_run(&mut self) {
         let mut bytes = Buffer::default();
         bytes.append(&[0; BATCH_LEN], &mut self.spare_chunks);
@@ -369,8 +369,8 @@ impl LogTail {
         }
     }
 
-    /// Notes that the disk has no room for the batch that was taken last. Reads still find the
-    /// batch here, and the writer thread is idle until there is room.
+    /// Notes that the disk has no space for the batch that was taken last. Reads still find the
+    /// batch here, and the writer thread is idle until there is space.
     pub(crate) fn defer_batch(&self) {
         let mut state = self.lock();
         (state.wants_room, state.is_writer_busy) = (false, false);
@@ -388,7 +388,7 @@ impl LogTail {
             || self.waiting.load(Ordering::Relaxed) > 0
     }
 
-    /// Asks the writer thread for room, because something other than a frame was refused.
+    /// Asks the writer thread for space, because something other than a frame was refused.
     pub(crate) fn ask_for_room(&self) {
         let mut state = self.lock();
         let wakes = !state.is_pending() && !state.is_writer_busy;
@@ -469,9 +469,9 @@ impl LogTail {
         Some(state.active.segment.clone())
     }
 
-    /// Gives up the room after the active segment's last item, except for `room` bytes. The file
+    /// Gives up the space after the active segment's last item, except for `room` bytes. The file
     /// keeps a length of at least `least`. Returns where the file has to be cut, or `None` if
-    /// `segment` is not active or has no more room than that.
+    /// `segment` is not active or has no more space than that.
     pub(crate) fn shrink(&self, segment: SegmentId, room: u64, least: u64) -> Option<u64> {
         let mut state = self.lock();
         let active = &mut state.active;
@@ -483,14 +483,14 @@ impl LogTail {
         Some(reserved)
     }
 
-    /// Notes that the owner says the engine is at rest.
+    /// Notes that the owner says the engine is idle.
     pub(crate) fn rest(&self) {
         let mut state = self.lock();
         state.is_at_rest = true;
         state.spare_chunks.clear();
     }
 
-    /// Whether nothing was appended since the owner said that the engine is at rest.
+    /// Whether nothing was appended since the owner said that the engine is idle.
     pub(crate) fn is_at_rest(&self) -> bool {
         self.lock().is_at_rest
     }

@@ -78,7 +78,7 @@ impl Fresh {
             let first = options.first_allocation().max(len as u64);
             let allocated = match grow(&*file, first) {
                 Ok(()) => first,
-                // The log may still have enough room, so this segment gets none ahead.
+                // The log may still have enough space, so this segment gets none ahead.
                 Err(error) if is_disk_full(&error) => len as u64,
                 Err(error) => return Err(error),
             };
@@ -88,7 +88,7 @@ impl Fresh {
         };
         let (file, reserved) = write().map_err(|error| {
             if is_disk_full(&error) {
-                // An incomplete file would take the room of the next attempt. If it stays, nothing
+                // An incomplete file would take the space of the next attempt. If it stays, nothing
                 // refers to it.
                 let _ = disk.remove(&name);
             }
@@ -107,8 +107,8 @@ impl Fresh {
     }
 }
 
-/// Stores the manifest that lists the fresh segment. If the disk is full, the room that was
-/// allocated in that segment is freed first: only an open engine can free room on a full disk.
+/// Stores the manifest that lists the fresh segment. If the disk is full, the space that was
+/// allocated in that segment is freed first: only an open engine can free space on a full disk.
 pub(super) fn store_manifest(
     disk: &dyn Disk,
     manifest: &mut Manifest,
@@ -131,8 +131,8 @@ pub(super) fn store_manifest(
         written = manifest.write(disk);
     }
     if let Err(error) = written {
-        // Both files would take the room of the next attempt. If they stay, nothing refers to them.
-        // A segment that is open would only be removed later.
+        // Both files would take the space of the next attempt. If they stay, nothing refers to
+        // them. A segment that is open would only be removed later.
         drop(tail);
         for name in [name, blob::temporary(MANIFEST)] {
             let _ = disk.remove(&name);

@@ -157,7 +157,7 @@ impl Opened {
         if !attempts.confirm(disk, &findings, log.end, log.torn_bytes > 0)? {
             return Ok(None);
         }
-        // If there is damage, nothing is removed but unused room.
+        // If there is damage, nothing is removed but unused space.
         let is_intact = findings.count == 0;
         cut_torn(&found, &log, is_intact)?;
         let fresh = Fresh {
@@ -333,8 +333,8 @@ fn check_staged(
 }
 
 /// Cuts off, durably, everything after the log's end. It is void, and must not come back once the
-/// log has grown beyond that position. This also frees the room that was allocated ahead, so that a
-/// directory on a full disk can be opened. Frames that are rewritten stay here until the manifest
+/// log has grown beyond that position. This also frees the space that was allocated ahead, so that
+/// a directory on a full disk can be opened. Frames that are rewritten stay here until the manifest
 /// lists the fresh segment. If there is damage, everything stays that was ever written.
 fn cut_torn(
     found: &BTreeMap<SegmentId, FoundSegment>,
@@ -354,7 +354,7 @@ fn cut_torn(
 }
 
 /// Cuts a segment's file. Until the manifest says where the file ends, a seal at its end says so.
-/// The seal has room, because the file was allocated beyond it.
+/// The seal has space, because the file was allocated beyond it.
 fn seal_and_cut(file: &dyn DiskFile, id: SegmentId, end: u64) -> std::io::Result<()> {
     let sealed_end = end + HEAD_LEN as u64;
     if file.len()? > sealed_end {

@@ -1,9 +1,9 @@
 //! `BlockCache`: blocks that are read again and again.
 //!
-//! A block that is read for one key is not worth its room, because the key's entry is [cached
+//! A block that is read for one key is not worth its space, because the key's entry is [cached
 //! alone](crate::index::entry_cache). A block that is soon read again has more keys that are in
 //! use. So a table remembers when each of its blocks was read from the disk, and a block is cached
-//! if it is read again within as many reads as the cache has room for blocks (after 2Q, Johnson and
+//! if it is read again within as many reads as the cache can hold blocks (after 2Q, Johnson and
 //! Shasha 1994).
 
 use std::hash::{BuildHasherDefault, Hasher};

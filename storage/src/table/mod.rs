@@ -19,7 +19,7 @@
 //! A **separator** is above the key before the block, and at or below the block's first key. It has
 //! at least the bytes of partition and keyspace.
 //!
-//! The **expiries** fill the room between index and meta. Release 2bbb64f writes none, and does
+//! The **expiries** fill the space between index and meta. Release 2bbb64f writes none, and does
 //! not look there.
 //!
 //! A **block** has entries; the offsets (2 each) of those whose key is written in full, which is

@@ -118,7 +118,7 @@ fn what_is_written_is_found_and_nothing_else() {
     }
 }
 
-/// A block that is read once is not worth its room; one that is read again soon is, and its other
+/// A block that is read once is not worth its space; one that is read again soon is, and its other
 /// entries are worth a look.
 #[test]
 fn blocks_that_are_read_again_are_cached() {
@@ -126,7 +126,7 @@ fn blocks_that_are_read_again_are_cached() {
     let entries = some_entries(3000);
     write(&disk, ID, &entries);
     let table = open(&disk, ID);
-    // Room for two blocks.
+    // Space for two blocks.
     let cache = BlockCache::new(3 * BLOCK_LEN as u64);
     let (first, last) = (
         entries.keys().next().expect("some"),

@@ -77,7 +77,7 @@ fn check_all(disk: &MemoryDisk, engine: Arc<Engine>, model: &BTreeMap<&[u8], u64
     check(&open(disk));
 }
 
-/// Stages a record with a number, as soon as there is room.
+/// Stages a record with a number, as soon as there is space.
 fn stage(engine: &Engine, name: &[u8], n: u64) -> dunlin_storage::Staged {
     loop {
         match engine.stage(&[(key(name), &record(n))]) {
@@ -344,7 +344,7 @@ fn discarded_keys_never_come_back() {
     });
 }
 
-/// Stores a record, as soon as there is room.
+/// Stores a record, as soon as there is space.
 fn put(engine: &Engine, at: KeyRef<'_>, n: u64) {
     let store = Change::Store {
         ballot: Ballot::ZERO,

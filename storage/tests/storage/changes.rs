@@ -1,4 +1,4 @@
-//! Lists of changes, roots as of a second, and pendings, against a model.
+//! Lists of changes, roots as of a second, and pending proposals, against a model.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -6,7 +6,7 @@ use dunlin_storage::{Engine, MemoryDisk, Options, SegmentId, WriteError, verify}
 
 use crate::support::{SMALL, flush, key, look, maintain, record, store, value};
 
-/// A step of collection reads room for two of the largest frames at once. These segments are
+/// A step of collection reads enough for two of the largest frames at once. These segments are
 /// longer.
 const LONG: Options = Options {
     segment_bytes: 4 << 20,
@@ -120,7 +120,7 @@ fn a_dead_cold_segment_is_removed() {
     assert!(disk.contents(&cold.file_name()).is_none());
 }
 
-/// On a full disk, a failed attempt must not take room.
+/// On a full disk, a failed attempt must not take space.
 #[test]
 fn failed_moves_take_no_room() {
     let disk = MemoryDisk::new();
@@ -132,7 +132,7 @@ fn failed_moves_take_no_room() {
     fill_segment(&engine);
     flush_memtable(&engine);
     let before = disk.names();
-    // This much room is left when upkeep has used its reserve.
+    // This much space is left when upkeep has used its reserve.
     let reserve = disk.contents("RESERVE").expect("it is kept").len() as u64;
     disk.set_capacity(Some(disk.used() + 500_000 - reserve));
     for tried in 0..5 {
@@ -258,7 +258,7 @@ fn a_full_disk_does_not_restart_their_collection_for_ever() {
     assert_eq!(value(&engine, key(1, &[39])), Some(vec![7; 300]));
 }
 
-/// Moved records take room twice until a flush, and the flush needs room, too.
+/// Moved records take space twice until a flush, and the flush needs space, too.
 #[test]
 fn collection_frees_a_full_disk() {
     const KEYS: u64 = 200;

@@ -38,7 +38,7 @@ pub(crate) fn contribution(
 pub(crate) fn check_digests(engine: &Engine, keyspace: KeyspaceId, last: PartitionId) {
     let mut expected = BTreeMap::<u16, ([Digest; Leaf::LEAVES], u64, u64)>::new();
     let mut size = Size::default();
-    // Tombstones, unsettled registers and pendings.
+    // Tombstones, unsettled registers and pending proposals.
     let mut counts = BTreeMap::<u16, [u64; 3]>::new();
     let all = ScanRange::all(keyspace, PartitionId(0), last);
     let ended = engine.scan(all, usize::MAX, &mut |partition, name, entry| {

@@ -360,8 +360,8 @@ fn discarded_data_never_come_back() {
     assert!(reused > 40, "{reused} pairs were used again");
 }
 
-/// At rest, an engine that gave up half of its data takes about as much room as one that never had
-/// them.
+/// When idle, an engine that gave up half of its data takes about as much space as one that never
+/// had them.
 #[test]
 fn the_room_of_discarded_data_comes_back() {
     const OPTIONS: Options = Options {
@@ -412,7 +412,7 @@ fn the_room_of_discarded_data_comes_back() {
     assert!(after * 10 <= half * 13, "{after} bytes, and not {half}");
 }
 
-/// A disk is full, and half of the data are given up. Then there is room for new ones.
+/// A disk is full, and half of the data are given up. Then there is space for new ones.
 #[test]
 fn discarding_frees_a_full_disk() {
     for (capacity, len) in [(60_000, 60), (100_000, 700), (250_000, 60), (250_000, 700)] {
@@ -428,7 +428,7 @@ fn discarding_frees_a_full_disk() {
             let record = record(n + 1, vec![n as u8; len]);
             store(&engine, key(pair(n), &n.to_be_bytes()), &record)
         };
-        // Upkeep may fail while there is no room, and is tried again.
+        // Upkeep may fail while there is no space, and is tried again.
         let maintain = || {
             for _ in 0..2000 {
                 while engine.write_pending().expect("writes") {}

@@ -1,4 +1,4 @@
-//! Expired values are found cheaply, and they and forgotten keys give their room back.
+//! Expired values are found cheaply, and their space is freed, like that of forgotten keys.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! Tombstones and stubs free a full disk, and never use up the room that maintenance needs for it.
+//! Tombstones and stubs free a full disk, and never use up the space that maintenance needs for it.
 
 use std::sync::Arc;
 
@@ -8,7 +8,7 @@ use dunlin_storage::{Engine, MemoryDisk, Options};
 use crate::expiry::{MEDIUM, expiring};
 use crate::support::{key, store, tombstone};
 
-/// An engine on a small disk. Its keys are long, so that their tombstones take much room.
+/// An engine on a small disk. Its keys are long, so that their tombstones take much space.
 struct Small(Engine);
 
 impl Small {

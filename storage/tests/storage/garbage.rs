@@ -1,4 +1,4 @@
-//! Garbage gives its room back, even while partitions are suspect.
+//! The space of garbage is reclaimed, even while partitions are suspect.
 
 use std::sync::Arc;
 

@@ -393,7 +393,7 @@ fn a_pin_beside_busy_threads_shows_one_moment() {
                     let record = record(round, value_of(round, number));
                     while let Err(error) = store(engine, key(partition, &name), &record) {
                         assert!(matches!(error, WriteError::Overloaded), "{error}");
-                        // When everything is done, no thread makes room.
+                        // When everything is done, no thread allocates space.
                         if is_done.load(Ordering::Acquire) {
                             return;
                         }

@@ -11,7 +11,7 @@ use crate::support::{Random, SMALL, change, flush, key, maintain, record, store}
 
 const PARTITIONS: u16 = 24;
 
-/// Draws up to `most` bytes. Many keys are prefixes of others, or lie at the edges of all bytes.
+/// Generates up to `most` bytes. Many keys are prefixes of others, or have extreme bytes.
 fn name(random: &mut Random, most: u64) -> Vec<u8> {
     let len = random.below(most + 1);
     Vec::from_iter((0..len).map(|_| random.pick([0, 1, b'a', b'b', 255])))

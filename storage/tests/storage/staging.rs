@@ -10,7 +10,7 @@ use dunlin_storage::{
 
 use crate::support::{TINY, flush, key, look, maintain, record, stamp, store, value};
 
-/// Segments with room for a few large records.
+/// Segments with space for a few large records.
 const ROOMY: Options = Options {
     segment_bytes: 16 << 10,
     pending_limit_bytes: 8 << 10,
@@ -250,7 +250,7 @@ fn a_full_disk_refuses_staging_and_harms_nothing_else() {
     assert_eq!(value(&open(&disk), at), Some(vec![3; 9000]));
 }
 
-/// A refused thread tries again. Its attempts must not take room from others, above all from
+/// A refused thread tries again. Its attempts must not take space from others, above all from
 /// flushes.
 #[test]
 fn failed_staging_takes_no_room_on_a_full_disk() {
@@ -263,7 +263,7 @@ fn failed_staging_takes_no_room_on_a_full_disk() {
     let (before, files) = (disk.used(), segments(&disk));
     disk.set_capacity(Some(before + 6000));
     for _ in 0..30 {
-        // The first record has room.
+        // The first record fits.
         let (small, large) = (record(2, [2; 4000]), record(2, [2; 9000]));
         assert!(matches!(
             engine.stage(&[(at, &small), (at, &large)]),

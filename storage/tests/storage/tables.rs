@@ -93,7 +93,7 @@ fn keys_survive_flushes_merges_and_restarts() {
             stats.flushes > 0 && stats.merges > 0 && stats.tables > 0,
             "{stats:?}"
         );
-        // At rest, at most a fifth of the entries is superseded, and the log is short.
+        // When idle, at most a fifth of the entries is superseded, and the log is short.
         assert!(
             stats.table_entries <= stats.keys + stats.keys / 4 + 64,
             "{stats:?}"

@@ -67,7 +67,7 @@ fn the_waker_of_a_turn_is_called_at_its_end_and_never_while_the_writer_is_busy()
     engine.end_turn();
     assert_eq!(called(), 1);
     assert!(engine.write_pending().expect("writes"));
-    // The writer thread continues by itself.
+    // The writer thread continues automatically.
     put(3);
     engine.end_turn();
     assert_eq!(called(), 1);

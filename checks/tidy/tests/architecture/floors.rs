@@ -149,7 +149,7 @@ const FLOORS: &[(&str, &[&str])] = &[
 /// A path that code names, from the root of its crate.
 struct Import {
     path: Vec<String>,
-    /// What the code calls it: the end of the path, or the name behind `as`.
+    /// What the code calls it: the end of the path, or the name after `as`.
     name: String,
     line: usize,
 }
@@ -223,7 +223,7 @@ impl<'a> Paths<'a> {
             .collect()
     }
 
-    /// Reads a path, or a group of them, behind `path`.
+    /// Reads a path, or a group of them, after `path`.
     fn read(&mut self, path: &mut Vec<String>) {
         let line = self.tokens.get(self.at).map_or(0, |(line, _)| *line);
         loop {

@@ -96,7 +96,7 @@ fn write_begins_anew_if_its_refusal_was_lost() {
 
 #[test]
 fn write_begins_anew_if_the_nodes_lost_the_refusal_of_its_first_attempt() {
-    // After two refused ids, the coordinator draws one.
+    // After two refused ids, the coordinator generates one.
     for redraws in [0, 2] {
         let mut run = Run::new(cas());
         for _ in 0..redraws {

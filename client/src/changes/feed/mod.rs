@@ -1,4 +1,4 @@
-//! `Feed`: asks one replica of each partition for its changes, and goes on at another one if that
+//! `Feed`: asks one replica of each partition for its changes, and continues at another one if that
 //! fails. It works only while it is polled, so a slow reader holds one page of each node.
 
 mod continuity;
@@ -24,9 +24,9 @@ use crate::error::Error;
 
 /// How long a node may hold a request of a watch.
 const WAIT: Duration = Duration::from_secs(10);
-/// Pause before a replica that has failed is asked again.
+/// Backoff before a replica that has failed is asked again.
 const AFTER_FAILURE: Duration = Duration::from_secs(1);
-/// Pause while a watermark or a quota has to advance.
+/// Delay while a watermark or a quota has to advance.
 const PAUSE: Duration = Duration::from_millis(200);
 /// A watch leaves a replica whose watermark is older than this for so long. It may be cut off.
 const MAX_LAG: Duration = Duration::from_secs(15);
@@ -70,7 +70,7 @@ pub(super) struct Feed {
     pub(super) asked: AskFeed,
     partitions: PartitionSet,
     pub(super) holders: Holders,
-    /// The partitions that are still to be read, and those that a pass has behind it.
+    /// The partitions that are still to be read, and those that a pass has completed.
     pub(super) groups: Vec<Group>,
     pub(super) done: Vec<Group>,
     flights: BTreeMap<NodeId, Flight>,
@@ -132,7 +132,7 @@ impl Feed {
         self.tidy();
     }
 
-    /// Goes on from a token. One of another keyspace says nothing.
+    /// Resumes from a token. One of another keyspace says nothing.
     pub(super) fn resume(&mut self, token: &ChangeToken) -> Result<(), Error> {
         let own = self.empty_token();
         if token.keys != own.keys {
@@ -168,7 +168,7 @@ impl Feed {
         &self.partitions
     }
 
-    /// Whether any replica cannot go on from where the reader is.
+    /// Whether any replica cannot resume from where the reader is.
     pub(super) fn has_strangers(&self) -> bool {
         let (members, _) = self.core.members_to_follow(&self.holders.topology);
         let is_stranger = |node: NodeId, group: &Group| {

@@ -125,7 +125,7 @@ impl Base {
         Ok(base)
     }
 
-    /// Goes on from the full runs that others have made. They may replace damaged files. Returns
+    /// Continues from the full runs that others have made. They may replace damaged files. Returns
     /// the highest id that it has seen.
     pub(super) async fn adopt_full_runs(
         &mut self,

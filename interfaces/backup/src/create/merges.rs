@@ -20,10 +20,10 @@ use crate::lease::Lease;
 use crate::pace::joined;
 use crate::store::READS;
 
-/// Maximum number of merges at the same time. Small ones go on beside a large one.
+/// Maximum number of merges at the same time. Small ones continue beside a large one.
 const MOST_MERGES: usize = 3;
 
-/// The merges that go on in the background.
+/// The merges that run in the background.
 #[derive(Debug, Default)]
 pub(super) struct Merges {
     tasks: JoinSet<Outcome>,

@@ -79,7 +79,7 @@ impl Default for BackupOptions {
 
 /// Saves a cluster in a store.
 ///
-/// Its futures can be dropped at any time. Another `Backup` then goes on from what they had stored.
+/// Its futures can be dropped at any time. Another `Backup` then resumes from what they had stored.
 #[derive(Debug)]
 pub struct Backup {
     client: Client,
@@ -89,14 +89,14 @@ pub struct Backup {
     throttle: Arc<Throttle>,
     /// What the next run builds on. `None` if the store has to be asked.
     base: Option<Base>,
-    /// The run that has not ended. It stays after a failure, so that the next attempt goes on.
+    /// The run that has not ended. It stays after a failure, so that the next attempt continues.
     work: Option<Arc<Work>>,
     checks: Checks,
     merges: Merges,
     chunk_lists: ChunkLists,
     /// For how many milliseconds the keyspaces keep deleted keys, and in which epoch.
     kept: (Epoch, BTreeMap<KeyspaceId, u64>),
-    /// The highest id of a run that this or one of its retries has drawn or seen.
+    /// The highest id of a run that this or one of its retries has generated or seen.
     last_id: Arc<Mutex<Stamp>>,
     follows: bool,
     retries: Retries,
@@ -181,7 +181,7 @@ impl Backup {
     /// continue in the background, and delay no run.
     ///
     /// # Errors
-    /// Fails like [`once`](Self::once). The next call goes on from there.
+    /// Fails like [`once`](Self::once). The next call resumes from there.
     pub async fn next(&mut self) -> Result<Run, Error> {
         self.follows = true;
         self.progress.set_partial_run(None);

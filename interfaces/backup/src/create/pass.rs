@@ -124,7 +124,7 @@ impl Pass {
         let mut lanes = JoinSet::new();
         let width = self.client.topology().partitioning.count() as usize / saved.cursors.len();
         for (lane, cursor) in saved.cursors.iter().enumerate() {
-            // Without a token that this program can read, all keys are read again.
+            // Without a token that this binary can read, all keys are read again.
             let since = cursor.as_ref().and_then(|text| text.parse().ok());
             let (pass, sender) = (self.clone(), sender.clone());
             lanes.spawn(boxed(async move {

@@ -130,8 +130,8 @@ impl Backup {
         Ok(())
     }
 
-    /// Draws an id that no other client does, and that is higher than all known ones even if the
-    /// cluster's time has stepped back.
+    /// Generates an id that no other client does, and that is higher than all known ones even if
+    /// the cluster's time has stepped back.
     fn draw_id(&mut self) -> Stamp {
         let drawn = self.client.draw_op_id();
         self.raise_last_id(|last| {

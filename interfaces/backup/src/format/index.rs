@@ -19,8 +19,8 @@ pub(crate) struct Extent {
     pub(crate) hash: [u8; 32],
 }
 
-/// What a segment has. Its records are sorted by partition and key. A partition may go on in later
-/// segments of the layer.
+/// What a segment has. Its records are sorted by partition and key. A partition may continue in
+/// later segments of the layer.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Index {
     /// The blocks, which follow each other from the beginning of the file.

@@ -70,7 +70,7 @@ pub(crate) struct Saved {
     pub(crate) run: Stamp,
     /// Whether that run has read all partitions. Only in a claim may it not have.
     pub(crate) is_whole: bool,
-    /// For each of so many equal ranges of partitions, the token from which the next run goes on.
+    /// For each of so many equal ranges of partitions, the token from which the next run resumes.
     pub(crate) cursors: Vec<Option<String>>,
     /// The layers, the oldest first. A later record of a key replaces an earlier one.
     pub(crate) layers: Vec<Layer>,
@@ -99,7 +99,7 @@ pub(crate) struct Claim {
     /// The [tag](RunName::scope_of) of the keyspaces that the run was asked for.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) scope: Option<u32>,
-    /// How far the run is. Another one can go on from here.
+    /// How far the run is. Another one can resume from here.
     pub(crate) reached: Vec<Saved>,
     /// The layers on which it builds.
     pub(crate) layers: Vec<Layer>,

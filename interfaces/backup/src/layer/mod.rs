@@ -65,7 +65,7 @@ pub(crate) async fn merge(
             }
             writer.flush_if_full().await?;
         }
-        // Shares the thread with the runs that go on meanwhile.
+        // Shares the thread with the runs that run meanwhile.
         tokio::task::yield_now().await;
     }
     writer.layer().await

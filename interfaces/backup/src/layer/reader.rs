@@ -126,7 +126,7 @@ impl Reader {
         Ok(std::mem::replace(&mut self.next, next))
     }
 
-    /// Keeps the rest of the open block for later partitions, and evicts others to make room.
+    /// Keeps the rest of the open block for later partitions, and evicts others to free space.
     fn keep_open_block(&mut self) {
         if let Some((block, rest)) = self.open.take() {
             self.shared_bytes += self.places[block as usize].held;

@@ -181,8 +181,7 @@ impl History {
     }
 
     /// Keeps the newest run with the highest origin, for each keyspace that is still saved. A full
-    /// run has a lower id than the runs that began while it went on, and these may need damaged
-    /// files.
+    /// run has a lower id than the runs that began while it ran, and these may need damaged files.
     fn keep_fullest(&self, kept: &mut Kept) {
         let (mut best, mut newest) = (BTreeMap::new(), BTreeMap::new());
         for (run, contents) in &self.0 {

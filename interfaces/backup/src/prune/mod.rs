@@ -21,7 +21,7 @@ use crate::moment::utc;
 use crate::progress::Progress;
 use crate::store::{Listed, Store};
 
-/// How often the leases are listed again if one of them has ended meanwhile.
+/// How often the leases are listed again if one of them has expired meanwhile.
 const LOOKS: u32 = 20;
 
 /// What [`prune`] has removed.

@@ -1,6 +1,6 @@
 //! The journal: a record of the keyspace `system` that says how far unfinished restores are.
 //!
-//! It is in the cluster, because the backup may be read-only, and another machine may go on.
+//! It is in the cluster, because the backup may be read-only, and another machine may take over.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};
@@ -48,7 +48,7 @@ pub(super) struct Entry {
 /// The restore to which an entry belongs. All its entries have the same one.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub(super) struct Attempt {
-    /// A restore that goes on has a new id, so the earlier one stops if it still runs.
+    /// A restore that is resumed has a new id, so the earlier one stops if it still runs.
     pub(super) id: Stamp,
     /// The [tag](RunName::scope_of) of the keyspaces that were asked for.
     pub(super) scope: u32,

@@ -27,7 +27,7 @@ use crate::pace::{Throttle, joined, retry};
 use crate::progress::Progress;
 use crate::store::Store;
 
-/// Maximum number of writes under way.
+/// Maximum number of writes in flight.
 const MOST_WRITES: usize = 1024;
 /// Maximum length of their values in memory.
 const MOST_BYTES: u64 = 32 << 20;
@@ -60,7 +60,7 @@ pub(super) struct Load {
 /// Values of one partition.
 type Page = (u16, Vec<(Key, Value)>);
 
-/// The writes under way.
+/// The writes in flight.
 #[derive(Default)]
 struct InFlight {
     tasks: JoinSet<Result<Slot, Error>>,
@@ -324,7 +324,7 @@ fn complete(mut write: Write, value: &Value) -> Write {
         .expires_at(value.expires_at)
 }
 
-/// Sends a page of so many bytes. One that is too long waits for the room of several.
+/// Sends a page of so many bytes. One that is too long waits for the space of several.
 async fn send(sender: &mpsc::Sender<Page>, page: Page, bytes: u64) {
     let room = (bytes / PAGE_BYTES).clamp(1, PAGES as u64);
     // The receiver lives as long as the sender.

@@ -37,7 +37,7 @@ pub struct RestoreOptions {
     pub keyspaces: Vec<String>,
     /// The name that the only one of `keyspaces` gets.
     pub new_name: Option<String>,
-    /// The run. `None` means the newest one. An interrupted restore of the same keyspaces goes on
+    /// The run. `None` means the newest one. An interrupted restore of the same keyspaces resumes
     /// with its own runs, unless this is another moment than it had.
     pub at: Option<Moment>,
     /// Only keys that begin with this are restored.
@@ -46,7 +46,7 @@ pub struct RestoreOptions {
     pub bytes_per_second: u64,
     /// How often the restore tells the cluster how far it is.
     pub checkpoint_period: Duration,
-    /// After a pause this long, a restore goes on in `default` only if `at` names its run.
+    /// After a pause this long, a restore resumes in `default` only if `at` names its run.
     pub stale_after: Duration,
 }
 

@@ -24,7 +24,7 @@ impl Restore {
     ///
     /// # Errors
     /// Fails with [`Error::Exists`] if the cluster has one of the keyspaces, with [`Error::NoRun`]
-    /// if the backup has not, and with [`Error::Stale`] if going on needs consent.
+    /// if the backup has not, and with [`Error::Stale`] if resuming needs consent.
     pub async fn plan(
         client: &Client,
         store: &Store,

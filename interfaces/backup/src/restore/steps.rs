@@ -18,7 +18,7 @@ use crate::progress::Counts;
 
 impl Restore {
     /// Does what was planned, and returns how much it has written. The future can be dropped at any
-    /// time, and a new plan then goes on from there.
+    /// time, and a new plan then resumes from there.
     ///
     /// # Errors
     /// Fails if the backup is damaged, or if the cluster cannot take a write for a minute. A
@@ -52,7 +52,7 @@ impl Restore {
         }
     }
 
-    /// Returns the owner of the lease. A restore that goes on takes over the one that it has left.
+    /// Returns the owner of the lease. A restore that resumes takes over the one that it has left.
     fn owner(&self) -> Stamp {
         let mut hasher = blake3::Hasher::new();
         hasher.update(&self.client.topology().cluster.0.to_le_bytes());

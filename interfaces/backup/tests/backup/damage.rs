@@ -68,7 +68,7 @@ fn damage_stops_a_restore_until_a_full_run() {
 
         let full = shelf.backup(&client, |it| it.is_full = true).once().await?;
         assert_eq!(shelf.verify().await?.newest_sound_run, Some(full.id));
-        // A run also finds out by itself that it has nothing to build on.
+        // A run also detects automatically that it has nothing to build on.
         let manifest = shelf.files("runs").await?.remove(2);
         // This one is also dated in the future, which raises later ids and no later time.
         let future = Stamp::new(full.ended + 86_400 * SECOND, 0, 0);

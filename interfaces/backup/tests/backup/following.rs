@@ -1,4 +1,4 @@
-//! Many runs, and work that goes on at the same time.
+//! Many runs, and work that runs at the same time.
 
 use std::cell::Cell;
 

@@ -1,4 +1,4 @@
-//! Runs and restores that are interrupted, and go on.
+//! Runs and restores that are interrupted and resumed.
 
 use dunlin_backup::{Error, Moment, Progress, RestoreOptions, Retention, Start, list, prune};
 use dunlin_sim::Net;

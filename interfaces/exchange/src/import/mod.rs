@@ -66,7 +66,7 @@ pub struct Imported {
 pub enum Event {
     /// The counts have changed.
     Advanced(Imported),
-    /// A row was not stored. The import goes on.
+    /// A row was not stored. The import continues.
     Bad(Status, Remark),
     /// The file may not mean what it says.
     Note(Remark),

@@ -139,7 +139,7 @@ impl Json {
         }
     }
 
-    /// Reads the fields behind `entries`, which say whether the list is complete.
+    /// Reads the fields after `entries`, which say whether the list is complete.
     fn end_of_entries(&mut self, input: &mut Input) -> Result<Option<Found>, ReadError> {
         skip_gap(input)?;
         let line = input.line;

@@ -49,7 +49,7 @@ pub enum Item {
     Row(u64, Row),
     /// More bytes of the latest row's value.
     Part(Bytes),
-    /// A row that makes no sense. The reader goes on behind it.
+    /// A row that makes no sense. The reader continues after it.
     Bad(Remark),
     /// Something that the user should know. Each kind is told once.
     Note(Remark),

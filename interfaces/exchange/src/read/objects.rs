@@ -77,7 +77,7 @@ pub(super) fn read(input: &mut Input, place: Place, text: &mut Vec<u8>) -> Resul
         text.push(byte);
         input.consume(1);
         if depth == 0 && is_bracketed {
-            // Text behind a row of JSON Lines means that its end was found too early.
+            // Text after a row of JSON Lines means that its end was found too early.
             if is_listed || is_indented || is_at_boundary(input)? {
                 return Ok(());
             }

@@ -1,4 +1,4 @@
-//! [`ReadOptions`]: what a reader cannot find out by itself.
+//! [`ReadOptions`]: what a reader cannot detect.
 
 use std::time::Duration;
 

@@ -25,7 +25,7 @@ pub(super) struct Record {
     /// The bytes of all cells, and where each cell ends.
     bytes: Vec<u8>,
     ends: Vec<usize>,
-    /// The number of the first cell that has text behind its closing quote.
+    /// The number of the first cell that has text after its closing quote.
     pub(super) stray_quote: Option<usize>,
     /// What has ended this row, or else an earlier one.
     pub(super) line_end: &'static [u8],
@@ -87,7 +87,7 @@ impl Record {
         }
     }
 
-    /// Reads a cell from behind its opening quote to behind its closing one.
+    /// Reads a cell from after its opening quote to after its closing one.
     fn quoted(&mut self, input: &mut Input) -> Result<(), ReadError> {
         let line = input.line;
         loop {

@@ -1,4 +1,4 @@
-//! Tests of the reader and the writer. The tests of the program import and export on a cluster.
+//! Tests of the reader and the writer. The tests of the binary import and export on a cluster.
 
 mod columns;
 mod fuzzing;

@@ -69,7 +69,7 @@ impl Certified {
         (trust.is_trusted && self.left().is_some()).then_some(&self.rights)
     }
 
-    /// Waits until the certificate has ended. Waits for ever without one.
+    /// Waits until the certificate has expired. Waits for ever without one.
     pub(crate) async fn ended(certified: Option<Self>) {
         let Some(certified) = certified else {
             return std::future::pending().await;

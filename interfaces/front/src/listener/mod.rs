@@ -29,7 +29,7 @@ pub use connection::{Connection, Stream};
 pub use connection_limits::Slot;
 pub use protocol::Protocol;
 
-/// Pause after a failed `accept`, which usually means that the process has no descriptors left.
+/// Backoff after a failed `accept`, which usually means that the process has no descriptors left.
 const PAUSE: Duration = Duration::from_millis(50);
 /// Minimum number of connections that may wait to be accepted.
 const LEAST_BACKLOG: usize = 1_024;

@@ -168,7 +168,7 @@ mod tests {
         }
     }
 
-    /// Returns a certificate that is its own authority.
+    /// Returns a certificate that is its own CA.
     fn credentials() -> Credentials {
         let names = vec!["localhost".to_owned()];
         let made = rcgen::generate_simple_self_signed(names).expect("it is made");
@@ -284,7 +284,7 @@ mod tests {
         assert!(error.to_string().contains("CertificateExpired"), "{error}");
     }
 
-    /// A new authority is the only way to shut out the owner of a certificate.
+    /// A new CA is the only way to shut out the owner of a certificate.
     #[tokio::test]
     async fn renewed_certificates_end_old_connections() {
         dunlin_tidy::deadline();

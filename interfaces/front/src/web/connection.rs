@@ -29,7 +29,7 @@ pub const ALPN: &[&str] = &["h2", "http/1.1"];
 /// The answer to a connection that finds no slot.
 pub const FULL: &[u8] = b"HTTP/1.1 503 Service Unavailable\r\nRetry-After: 1\r\n\
     Content-Length: 0\r\nConnection: close\r\n\r\n";
-/// Room for the headers of a request, and for what hyper buffers of bodies. The longest key takes
+/// Space for the headers of a request, and for what hyper buffers of bodies. The longest key takes
 /// 12 KiB when it is percent-encoded.
 const MAX_HEADER_BYTES: usize = 64 << 10;
 /// Maximum number of header fields, as hyper has it for HTTP/1.1. With HTTP/2, a field takes one
@@ -146,7 +146,7 @@ async fn talk(connection: Connection, respond: &Respond, settings: &Settings) {
             }
             if [StatusCode::NO_CONTENT, StatusCode::NOT_MODIFIED].contains(&response.status()) {
                 // The router says 0, which a cache would take for the length of the value. HTTP/1.1
-                // leaves this out by itself.
+                // leaves this out automatically.
                 response.headers_mut().remove(CONTENT_LENGTH);
             }
             let framing = frame(&mut response, version, tap, keep_alive);

@@ -9,7 +9,7 @@ pub enum Selected {
     All,
     /// These bytes.
     Part(Range<u64>),
-    /// Nothing, because the range begins behind the end.
+    /// Nothing, because the range begins after the end.
     Nothing,
 }
 
@@ -24,7 +24,7 @@ pub fn select(header: Option<&str>, len: u64) -> Selected {
     };
     let number = |text: &str| {
         let is_number = !text.is_empty() && text.bytes().all(|c| c.is_ascii_digit());
-        // A number that is too large lies behind every end.
+        // A number that is too large lies beyond every end.
         is_number.then(|| text.parse().unwrap_or(u64::MAX))
     };
     if !unit.trim().eq_ignore_ascii_case("bytes") {

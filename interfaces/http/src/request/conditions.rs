@@ -19,7 +19,7 @@ pub(crate) struct Conditions {
 /// What the conditions say about a version.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Evaluation {
-    /// The request can go on.
+    /// The request can proceed.
     Holds,
     /// `If-Match` does not hold.
     Changed,
@@ -60,8 +60,8 @@ impl Conditions {
     }
 
     /// Returns the condition with which a write is tried first. If it holds, so do the conditions
-    /// of the request. If it fails, the answer brings the current version, and
-    /// [`next`](Self::next) goes on from there. Returns `None` for a write without conditions.
+    /// of the request. If it fails, the answer brings the current version, and [`next`](Self::next)
+    /// continues from there. Returns `None` for a write without conditions.
     pub(crate) fn first(&self) -> Option<Condition> {
         // No value has this version, so the condition only asks for the current one.
         let unknown = Condition::Version(Stamp::ZERO);

@@ -1,4 +1,4 @@
-//! `Query`: the parameters behind the `?` of an address.
+//! `Query`: the parameters after the `?` of an address.
 
 use std::str::FromStr;
 use std::time::Duration;

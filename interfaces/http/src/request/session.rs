@@ -23,7 +23,7 @@ impl Session {
         headers.contains_key(HEADER) || level() == Some(Consistency::Session)
     }
 
-    /// Goes on with the session of the header. An empty one, or `new`, begins a session.
+    /// Continues the session of the header. An empty one, or `new`, begins a session.
     pub(crate) fn resume(client: &Client, headers: &HeaderMap) -> Result<Self, Problem> {
         let token = headers
             .get(HEADER)

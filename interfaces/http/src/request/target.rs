@@ -9,7 +9,7 @@ const ROOT: &str = "/v1/kv/";
 
 /// The keyspace and the key that a path names.
 ///
-/// The key is everything behind the keyspace, percent-decoded once. So `a//b`, `a/../b` and `a%2Fb`
+/// The key is everything after the keyspace, percent-decoded once. So `a//b`, `a/../b` and `a%2Fb`
 /// are keys as they stand, and the last one is the key `a/b`.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Target {

@@ -1,4 +1,4 @@
-//! `/console`: the files of `interfaces/http/console/`, which the program has inside it.
+//! `/console`: the files of `interfaces/http/console/`, which the binary has inside it.
 //!
 //! They hold no data, so they need no token. The page sends its user's token with each request.
 

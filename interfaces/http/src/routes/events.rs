@@ -132,7 +132,7 @@ impl Events {
                 () = sleep_until(beat.min(Instant::now() + CHECK_PERIOD)) => None,
             };
             self.terms.pass.check()?;
-            // The certificate of the old client ends sooner or later.
+            // The certificate of the old client expires sooner or later.
             if self.app.link.generation() != self.terms.generation {
                 break;
             }

@@ -46,7 +46,7 @@ pub(super) struct Lines {
 struct Summary {
     complete: bool,
     count: u64,
-    /// Where the list goes on, if `limit` has ended it.
+    /// Where the list continues, if `limit` has ended it.
     #[serde(skip_serializing_if = "Option::is_none")]
     cursor: Option<String>,
 }

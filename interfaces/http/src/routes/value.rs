@@ -68,7 +68,7 @@ pub(super) async fn show(
 ) -> Result<Response, Problem> {
     let mut headers = validators(&found);
     if let Some(session) = Session::of(&request.extensions) {
-        // The attributes get the room that the token leaves.
+        // The attributes get the space that the token leaves.
         session.show(&mut headers);
     }
     let is_proxied = attributes::is_proxied(request.version, &request.headers);

@@ -152,7 +152,7 @@ fn a_refused_upload_costs_no_bytes() {
     );
     http.write(b"2");
     http.read("PUT").expect(204);
-    // A client that does not wait gets its answer, too, and can go on.
+    // A client that does not wait gets its answer, too, and can continue.
     let refused = http.send("PUT", "/v1/kv/default/a?tll=1s", &[], &vec![0; 10 << 20]);
     refused.expect(400);
     assert_eq!(http.send("GET", "/v1/kv/default/a", &[], b"").text(), "2");

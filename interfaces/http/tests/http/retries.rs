@@ -220,7 +220,7 @@ async fn an_old_write_can_still_be_sent_for_two_minutes() {
 }
 
 /// Creates the key, and returns whether it was told that it succeeded. Returns `None` if nobody
-/// knows yet, because the key had too many writes under way.
+/// knows yet, because the key had too many writes in flight.
 async fn create(mut sender: SendRequest<Full<Bytes>>, url: String, value: String) -> Option<bool> {
     let request = Request::put(url)
         .header("If-None-Match", "*")

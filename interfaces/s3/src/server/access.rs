@@ -43,7 +43,7 @@ impl Server {
         };
         let method = method.to_owned();
         if is_level_unsigned {
-            // A refusal would break programs that were written for 0.1.1.
+            // A refusal would break applications that were written for 0.1.1.
             head.http.headers.remove(LEVEL);
         }
         Ok((caller, Signing { method, chain }))

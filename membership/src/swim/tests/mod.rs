@@ -249,7 +249,7 @@ fn pair() -> (Swim, Bytes) {
     (swim, bytes)
 }
 
-/// Programs of version 1 send and expect these bytes.
+/// Binaries of version 1 send and expect these bytes.
 #[test]
 fn a_call_is_what_it_was() {
     let hex: String = pair().1.iter().map(|byte| format!("{byte:02x}")).collect();

@@ -42,7 +42,7 @@ pub(crate) struct Net {
     timeout_of: BTreeMap<NodeId, Tick>,
     /// Nodes that do nothing until this time.
     paused: BTreeMap<NodeId, Tick>,
-    /// Datagrams under way, by time of arrival and order of sending.
+    /// Datagrams in flight, by time of arrival and order of sending.
     flying: BTreeMap<(Tick, u64), (NodeId, NodeId, Bytes)>,
     seed: u64,
     random: SplitMix,

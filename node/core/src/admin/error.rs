@@ -122,7 +122,7 @@ pub enum AdminError {
     /// The nodes have different topologies at the moment.
     #[error("the topology is changing: try again in a moment")]
     TopologyChanging,
-    /// What was asked for is under way, but has not ended in time.
+    /// What was asked for is in progress, but has not ended in time.
     #[error("{0}")]
     Unfinished(String),
 }

@@ -47,8 +47,8 @@ pub enum Purpose {
     Renew(NodeId),
 }
 
-/// Creates an invitation that is valid for `lifetime`. Returns its token, and when it ends. The
-/// invited machine will trust the authorities in `ca_pem`.
+/// Creates an invitation that is valid for `lifetime`. Returns its token, and when it expires. The
+/// invited machine will trust the CAs in `ca_pem`.
 pub async fn create(
     client: &Client,
     issuer: &ClusterCa,

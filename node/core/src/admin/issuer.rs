@@ -1,7 +1,7 @@
-//! The issuer: the authority with which the cluster itself issues certificates.
+//! The issuer: the CA with which the cluster itself issues certificates.
 //!
-//! The operator's authority vouches for it. The cluster keeps it with its key in the keyspace
-//! `system`, which only nodes and clients read that may do everything.
+//! The operator's CA vouches for it. The cluster keeps it with its key in the keyspace `system`,
+//! which only nodes and clients read that may do everything.
 
 use dunlin_client::{Client, Credentials, NodeId};
 use dunlin_protocol::system::ISSUER;
@@ -88,7 +88,7 @@ pub async fn renew(
         cert_pem: issuer.certify_node(node, &hosts, &public_key(&key_pem)?)?,
         key_pem,
     };
-    // The node may not trust the new authority yet.
+    // The node may not trust the new CA yet.
     NodeTls::new(node, &present.ca_pem, &made)?;
     Ok(Some(made))
 }

@@ -22,7 +22,7 @@ pub struct JoinToken {
     key: Bytes,
     /// The certificate with which the machine connects, and those on which it builds.
     chain: Vec<Bytes>,
-    /// The authorities that vouch for the cluster's nodes.
+    /// The CAs that vouch for the cluster's nodes.
     authorities: Vec<Bytes>,
     /// Addresses of some nodes.
     nodes: Vec<String>,

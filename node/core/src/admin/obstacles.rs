@@ -44,7 +44,7 @@ impl Obstacles {
         shortages.chain(drops).chain(self.regions.clone()).collect()
     }
 
-    /// The same without those that end by themselves.
+    /// The same without those that end on their own.
     pub fn lasting(mut self) -> Self {
         self.shortages.retain(|shortage| shortage.stuck > 0);
         self

@@ -1,4 +1,4 @@
-//! Lets a cluster go on after a majority of replicas was lost for good, or is damaged.
+//! Lets a cluster continue after a majority of replicas was lost for good, or is damaged.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! [`RegionLoss`]: lets a cluster go on after a region was lost for good.
+//! [`RegionLoss`]: lets a cluster continue after a region was lost for good.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

@@ -219,7 +219,7 @@ fn replicas_of<'a>(topology: &'a Topology, key: &[u8]) -> Option<&'a Replicas> {
     )
 }
 
-/// Names the regions that hold data, and could not check a token by themselves.
+/// Names the regions that hold data, and could not check a token on their own.
 fn without_tokens(topology: &Topology) -> impl Iterator<Item = String> {
     let holders = replicas_of(topology, Tokens::KEY).map_or(&[][..], Replicas::target);
     let lacks = move |region: &&str| {

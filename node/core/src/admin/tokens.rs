@@ -7,7 +7,7 @@ use rand::rngs::SysRng;
 
 use super::{AdminError, record};
 
-/// Returns the cluster's time, by which tokens begin and end.
+/// Returns the cluster's time, by which tokens begin and expire.
 pub async fn now(client: &Client) -> Result<Millis, AdminError> {
     record::confirmed_time(client, Tokens::KEY).await
 }
@@ -65,7 +65,7 @@ fn random() -> Result<[u8; 32], AdminError> {
     Ok(secret)
 }
 
-/// Returns all stored tokens. Some of them may have ended.
+/// Returns all stored tokens. Some of them may have expired.
 pub async fn all(client: &Client) -> Result<Tokens, AdminError> {
     Ok(match client.in_keyspace("system").get(Tokens::KEY).await? {
         Some(found) => Tokens::from_bytes(&found.value)?,
@@ -73,7 +73,7 @@ pub async fn all(client: &Client) -> Result<Tokens, AdminError> {
     })
 }
 
-/// Returns the tokens that have not ended by `now`.
+/// Returns the tokens that have not expired by `now`.
 pub async fn list(client: &Client, now: Millis) -> Result<Tokens, AdminError> {
     let mut tokens = all(client).await?;
     tokens.0.retain(|_, token| !token.has_ended(now));

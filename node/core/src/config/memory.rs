@@ -1,4 +1,4 @@
-//! How much memory this machine has, or the container that the program runs in.
+//! How much memory this machine has, or the container that the binary runs in.
 
 use std::fs;
 use std::path::{Path, PathBuf};

@@ -109,7 +109,7 @@ fn what_is_left_out_has_its_default() {
         (3, 4096)
     );
     assert_eq!(config.founders.members[1].weight, 128);
-    // The program raises its limit of descriptors.
+    // The binary raises its limit of descriptors.
     assert_eq!(
         config.storage,
         Options {

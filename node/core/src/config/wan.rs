@@ -134,7 +134,7 @@ impl fmt::Display for RoundTrips {
 }
 
 impl Loss {
-    /// Returns whether a packet is lost for which this random number was drawn.
+    /// Returns whether a packet is lost for which this random number was generated.
     pub(crate) fn hits(self, random: u64) -> bool {
         random % 1_000_000 < u64::from(self.millionths)
     }

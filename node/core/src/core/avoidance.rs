@@ -82,12 +82,12 @@ impl Avoidance {
     }
 
     /// Whether this node leaves serial operations to the next replica. Its disk does not store the
-    /// clock's reserve in time, without which it can draw no ballot.
+    /// clock's reserve in time, without which it cannot generate a ballot.
     pub(crate) fn steps_down(&self) -> bool {
         self.steps_down
     }
 
-    /// Whether this node cannot draw its first ballot yet. Its stand-in then keeps the keys.
+    /// Whether this node cannot generate its first ballot yet. Its stand-in then keeps the keys.
     pub(crate) fn awaits_clock(&self) -> bool {
         self.awaits_clock
     }

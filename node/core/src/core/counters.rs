@@ -150,7 +150,7 @@ pub struct Counters {
     pub listed_keys: u64,
     /// Size of their keys and values.
     pub listed_bytes: u64,
-    /// Keys with an abandoned pending that this node had settled.
+    /// Keys with an abandoned pending proposal that this node had settled.
     pub settled_keys: u64,
     /// Keys that this node has dropped from all their replicas.
     pub collected_keys: u64,

@@ -1,7 +1,7 @@
 //! [`Dispatch`]: says who owns each request and timer of a node.
 //!
-//! Whatever sends requests or sets timers first draws a *number*, which names its [`Owner`]. So a
-//! reply or a timer finds its way back without a search, also after its task is over.
+//! Whatever sends requests or sets timers first allocates a *number*, which names its [`Owner`]. So
+//! a reply or a timer finds its way back without a search, also after its task is over.
 
 use std::collections::{BTreeSet, VecDeque};
 
@@ -183,7 +183,7 @@ fn timer(at: Tick, number: u64) -> u128 {
 }
 
 impl Dispatch {
-    /// Draws a new number.
+    /// Allocates a new number.
     pub(crate) fn draw(&mut self, owner: Owner) -> u64 {
         self.newest += 1;
         owner.number(self.newest)

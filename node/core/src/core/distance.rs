@@ -1,4 +1,4 @@
-//! [`Distance`]: how far the peers in other regions are, and how much more has to be under way to
+//! [`Distance`]: how far the peers in other regions are, and how much more has to be in flight to
 //! them.
 
 use std::time::Duration;
@@ -29,7 +29,7 @@ impl Distance {
         Self(far.map(|it| peers.round_trip(it)).max().unwrap_or_default())
     }
 
-    /// How many times as much as within a region has to be under way, from 1.
+    /// How many times as much as within a region has to be in flight, from 1.
     pub(crate) fn factor(self) -> u32 {
         (self.0.div_duration_f32(USUAL) as u32).clamp(1, MOST_FACTOR)
     }

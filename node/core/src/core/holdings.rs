@@ -11,12 +11,12 @@ use dunlin_protocol::{
 };
 use serde::{Deserialize, Serialize};
 
-/// The number of generations that a keyspace id has room for. The first one is used again after the
-/// last, once the engine has given up its data.
+/// The number of generations that a keyspace id can represent. The first one is used again after
+/// the last, once the engine has given up its data.
 const GENERATIONS: u8 = 128;
 
 /// Is set in the stored `since` of a damaged replica. That is an epoch which no topology names, so
-/// a program that does not know this bit stays silent, too.
+/// a binary that does not know this bit stays silent, too.
 const DAMAGED: u64 = 1 << 63;
 
 /// What this node holds of one partition.

@@ -101,7 +101,7 @@ pub enum Input {
     TopologyStored,
     /// The result of [`Outbox::compute`](crate::Outbox::compute).
     Computed(Computed),
-    /// The data directory is locked to programs that lack this version, after
+    /// The data directory is locked to binaries that lack this version, after
     /// [`Outbox::store_format`](crate::Outbox::store_format).
     FormatStored(Version),
     /// A read finished, after [`Outbox::read`](crate::Outbox::read).

@@ -9,7 +9,7 @@ use crate::core::coordinator::{Coordinator, OwnOperation};
 use crate::core::dispatch::{Reply, RequestId};
 use crate::core::throttle::Throttle;
 
-/// A state machine with requests and timers of its own. It draws their numbers for its
+/// A state machine with requests and timers of its own. It allocates their numbers for its
 /// [`JobKind`](crate::core::dispatch::JobKind).
 pub(crate) trait Job {
     /// Returns the node that was asked with this request, if the job still waits for the reply.
@@ -41,7 +41,7 @@ pub(crate) trait Job {
 pub struct JobStatus {
     /// The job's name, such as `transfer`.
     pub name: &'static str,
-    /// The number of its tasks that are under way.
+    /// The number of its tasks that are in flight.
     pub running: usize,
     /// The number of its tasks that wait for their turn.
     pub waiting: usize,

@@ -55,10 +55,10 @@ pub trait Outbox {
     fn connect(&mut self, members: &[Member]);
 
     /// Has no connection to a peer that lacks this version from now on. The default suits a driver
-    /// whose nodes all run the same program.
+    /// whose nodes all run the same binary.
     fn require(&mut self, _version: Version) {}
 
-    /// Locks programs that lack this version out of the data directory, durably. Answered by
+    /// Locks binaries that lack this version out of the data directory, durably. Answered by
     /// [`Input::FormatStored`](crate::Input::FormatStored), unless it fails. The default never
     /// answers, so no upgrade is finished.
     fn store_format(&mut self, _version: Version) {}

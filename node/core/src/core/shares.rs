@@ -1,9 +1,9 @@
-//! [`Shares`]: keeps one keyspace, or one key, from taking all of a limited room.
+//! [`Shares`]: keeps one keyspace, or one key, from taking all of a limited resource.
 //!
 //! These are dynamic thresholds (Choudhury, Hahne 1998). A keyspace gets no more once it holds
-//! seven times what is free. So one alone can take 7/8 of the room, and several that all want more
-//! end up with equal parts, while some is always left for the next. A key gets no more once it
-//! holds as much as its keyspace could still take: 7/16 of the room if it is alone.
+//! seven times what is free. So one alone can take 7/8 of the capacity, and several that all want
+//! more end up with equal parts, while some is always left for the next. A key gets no more once it
+//! holds as much as its keyspace could still take: 7/16 of the capacity if it is alone.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -11,14 +11,14 @@ use std::fmt;
 
 use dunlin_protocol::{Canary, KeyspaceId};
 
-/// How many times the free room a keyspace may hold.
+/// How many times the free capacity a keyspace may hold.
 const SHARE_FACTOR: usize = 7;
-/// What each keyspace and each key may hold as long as there is any room.
+/// What each keyspace and each key may hold as long as there is any capacity.
 const FLOOR: Amount = Amount {
     count: 16,
     bytes: 4 << 20,
 };
-/// A room is crowded once more than one in so many parts of it is taken.
+/// A resource is crowded once more than one in so many parts of it is taken.
 const CROWDED: usize = 16;
 
 /// A number of requests, and their size.
@@ -28,7 +28,7 @@ pub(crate) struct Amount {
     pub(crate) bytes: usize,
 }
 
-/// On whose behalf room is taken.
+/// On whose behalf capacity is taken.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Claim<'a> {
     pub(crate) keyspace: KeyspaceId,
@@ -36,7 +36,7 @@ pub(crate) struct Claim<'a> {
     pub(crate) key: Option<&'a [u8]>,
 }
 
-/// Room that was taken, and has to be [released](Shares::release).
+/// Capacity that was taken, and has to be [released](Shares::release).
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Charge {
     keyspace: KeyspaceId,
@@ -51,7 +51,7 @@ pub(crate) enum Exceeded {
     Key,
 }
 
-/// What keyspaces and keys hold of one room. Its owner counts the whole, and checks the limit.
+/// What keyspaces and keys hold of one resource. Its owner counts the whole, and checks the limit.
 #[derive(Debug)]
 pub(crate) struct Shares {
     most: Amount,
@@ -97,7 +97,7 @@ impl Shares {
     }
 
     /// Whether requests have to be charged while this much is `used`. The few that are not cannot
-    /// fill the room, and a node with little load saves the work.
+    /// fill the resource, and a node with little load saves the work.
     pub(crate) fn is_crowded(&self, used: Amount) -> bool {
         used.count > self.most.count / CROWDED || used.bytes > self.most.bytes / CROWDED
     }
@@ -224,7 +224,7 @@ mod tests {
         let (mut shares, mut queue) = (Shares::new(2_200, usize::MAX), VecDeque::new());
         let mut flood = |keyspaces: &[u32]| {
             for _ in 0..20_000 {
-                // The first one asks ten times as often, and the room is left in order.
+                // The first one asks ten times as often, and capacity is granted in order.
                 for keyspace in [1; 9].iter().chain(keyspaces) {
                     let claim = Claim::of_keyspace(KeyspaceId(*keyspace));
                     let (count, bytes) = (queue.len(), 0);

@@ -223,14 +223,14 @@ impl Throttle {
         if now + SLACK < at { at } else { now }
     }
 
-    /// Takes room for a value. Returns `false` if there is none. Anything fits if nothing is held.
+    /// Reserves capacity for a value, or returns `false`. Anything fits if nothing is held.
     pub(crate) fn hold(&mut self, bytes: u64) -> bool {
         let fits = self.held_bytes == 0 || self.held_bytes + bytes <= self.max_bytes;
         self.held_bytes += if fits { bytes } else { 0 };
         fits
     }
 
-    /// Gives back room that [`hold`](Self::hold) took.
+    /// Releases capacity that [`hold`](Self::hold) took.
     pub(crate) fn release(&mut self, bytes: u64) {
         debug_assert!(bytes <= self.held_bytes, "only what is held is released");
         self.held_bytes = self.held_bytes.saturating_sub(bytes);

@@ -65,7 +65,7 @@ impl ClockFile {
         }
     }
 
-    /// The mark below which stamps may be drawn.
+    /// The mark below which stamps may be generated.
     pub fn reserved(&self) -> Millis {
         self.reserve
     }

@@ -26,7 +26,7 @@ pub struct Identity {
     pub node: NodeId,
     /// The hash of the founders that the node's configuration names.
     pub founders: [u8; 32],
-    /// The id of the directory, drawn at random when it was created.
+    /// The id of the directory, generated at random when it was created.
     pub data: DataId,
     /// The cluster, or `None` before it is founded.
     pub cluster: Option<ClusterId>,
@@ -36,17 +36,17 @@ pub struct Identity {
 }
 
 impl Identity {
-    /// The highest format that this program reads.
+    /// The highest format that this binary reads.
     pub const FORMAT: u32 = Version::NEWEST.0 as u32;
     /// The format of a directory until its node knows that the cluster has a higher version.
     pub const FIRST_FORMAT: u32 = Version::OLDEST.0 as u32;
 
-    /// Locks programs that lack this version out of a directory, durably.
+    /// Locks binaries that lack this version out of a directory, durably.
     pub fn raise(disk: &dyn Disk, version: Version) -> Result<(), FileError> {
         let format = u32::from(version.0);
         match Self::load(disk)? {
             Some(identity) if identity.format < format => Self { format, ..identity }.store(disk),
-            // No program opens a directory that has lost its identity.
+            // No binary opens a directory that has lost its identity.
             _ => Ok(()),
         }
     }
@@ -59,7 +59,7 @@ impl Identity {
         Self::load_upto(disk, Version::NEWEST)
     }
 
-    /// Like [`load`](Self::load), for a program that knows versions up to `newest`.
+    /// Like [`load`](Self::load), for a binary that knows versions up to `newest`.
     pub fn load_upto(disk: &dyn Disk, newest: Version) -> Result<Option<Self>, FileError> {
         let known = u32::from(newest.0);
         let Some(bytes) = load_blob(disk, NAME)? else {

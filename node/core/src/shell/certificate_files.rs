@@ -75,7 +75,7 @@ pub fn install_certificate(files: &TlsSection, new: &CertifiedKey) -> io::Result
     write(&files.cert, &new.cert_pem, Kind::Own(0o644))
 }
 
-/// Puts the certificates of the cluster's authorities into the file of a node.
+/// Puts the certificates of the cluster's CAs into the file of a node.
 pub fn install_authorities(files: &TlsSection, ca_pem: &str) -> io::Result<()> {
     write(&files.ca, ca_pem, Kind::Own(0o644))
 }
@@ -83,8 +83,8 @@ pub fn install_authorities(files: &TlsSection, ca_pem: &str) -> io::Result<()> {
 /// Reads the certificates of a running node now, and again each time that `wake` returns.
 ///
 /// New certificates are used for new connections. If they cannot be used, the old ones stay. Also
-/// warns once a day if the certificate ends soon or has ended. `expiry` is that of the certificate
-/// with which the node started, because it may end before this reads the files for the first time.
+/// warns once a day if the certificate expires soon or has expired. `expiry` is that of the
+/// certificate with which the node started, which may expire before the first read.
 pub async fn follow_certificates(
     config: &Config,
     transport: &Transport,
@@ -133,7 +133,7 @@ pub async fn follow_certificates(
                 warn!(%node, error = failure, "the new certificates cannot be used, so the old ones stay");
             }
         }
-        // The text changes every day, and again when the certificate ends.
+        // The text changes every day, and again when the certificate expires.
         if let Some(warning) = expiry.warning(system_time())
             && reminder.is_due(&warning)
         {

@@ -18,7 +18,7 @@ const KEPT_LEN: usize = 25 + ScrubPlace::LEN;
 const SLICE_BYTES: u64 = 4 << 20;
 /// Longest pause between two steps.
 const LONGEST_PAUSE: Duration = Duration::from_secs(600);
-/// Pause after a file that cannot be read.
+/// Delay after a file that cannot be read.
 const PAUSE_AFTER_ERROR: Duration = Duration::from_secs(10);
 /// A late round reads at most as fast as if one tenth of its period were left.
 const LEAST_SHARE_LEFT: u64 = 10;
@@ -309,7 +309,7 @@ mod tests {
         let bytes = engine.stats().segment_bytes + engine.stats().table_bytes;
         assert!(bytes > 64 << 10, "{bytes}");
         for (settings, least, most) in [
-            // A late round is hurried as if a tenth of its period were left, and not more.
+            // A late round is started early, as if a tenth of its period were left, and not more.
             (SETTINGS, HOUR / 4, HOUR + HOUR / 10),
             (
                 ScrubSettings {

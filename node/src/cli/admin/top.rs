@@ -116,7 +116,7 @@ pub(crate) async fn run(common: &Common, top: Top, output: &mut Output) -> Resul
     .await
 }
 
-/// Draws the screen again and again. It goes on while the cluster cannot be reached.
+/// Draws the screen again and again. It continues while the cluster cannot be reached.
 async fn refresh(
     client: &Client,
     common: &Common,

@@ -90,7 +90,7 @@ fn summary(version: u16, newest: u16, obstacles: &[String]) -> String {
         (false, true) => format!(". `dunlin upgrade finish` raises it to {newest}"),
         (false, false) => format!(". Before it can get version {newest}:"),
     };
-    // A machine may join with an older program after the finish, too.
+    // A machine may join with an older binary after the finish, too.
     let first = format!("the cluster has version {version}{next}");
     [&[first], obstacles].concat().join("\n  ")
 }

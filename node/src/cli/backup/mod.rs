@@ -169,7 +169,7 @@ async fn shown<T>(
         }
     };
     let interrupted = async {
-        // The shell handles Ctrl-C by itself.
+        // The shell handles Ctrl-C itself.
         if common.at_prompt || tokio::signal::ctrl_c().await.is_err() {
             std::future::pending::<()>().await;
         }

@@ -171,8 +171,8 @@ async fn copy(remote: Remote, key: Key, file: PathBuf, is_quiet: bool, was_liste
 /// Returns `false` if a value does not match the checksum that was written together with it.
 ///
 /// `append`, `incr` and a client's `update` change a value and keep its attributes. They are serial
-/// writes, whose versions a node draws. Only a version that a client drew shows that value and
-/// checksum come from one write.
+/// writes, whose versions a node generates. Only a version that a client generated shows that value
+/// and checksum come from one write.
 pub(super) fn is_whole(client: &Client, found: &Download) -> bool {
     // Clients have random origins of 64 bits. A node that has left is in no topology.
     let origin = found.version.origin();

@@ -1,5 +1,5 @@
-//! The local side of a copy: lists the files of a folder, and makes room for files that are named
-//! after keys.
+//! The local side of a copy: lists the files of a folder, and creates the paths for files that are
+//! named after keys.
 
 use std::collections::BTreeSet;
 use std::ffi::OsStr;

@@ -45,7 +45,7 @@ pub(super) async fn run(
     for found in Walk::new(source) {
         let (path, len) = match found {
             Found::File(path, len) => (path, Some(len)),
-            // A pipe or a device that is named by itself is read, as `cp` reads it.
+            // A pipe or a device that is named explicitly is read, as `cp` reads it.
             Found::Skipped(..) if !recursive => (PathBuf::new(), None),
             Found::Skipped(path, what) => {
                 tally.skipped += 1;

@@ -18,7 +18,7 @@ use crate::cli::failure::Failure;
 use crate::cli::syntax::command::{Common, level};
 use crate::cli::terminal::output::{Output, counted};
 
-/// Maximum number of items under way at the same time.
+/// Maximum number of items in flight at the same time.
 const UNDER_WAY: usize = 64;
 /// Maximum number of lines that wait for their turn.
 const READ_AHEAD: usize = 16;

@@ -171,7 +171,7 @@ pub(crate) fn stdout() -> io::Result<File> {
     Ok(io::stdout().as_fd().try_clone_to_owned()?.into())
 }
 
-/// Waits for Ctrl-C. The shell handles that by itself.
+/// Waits for Ctrl-C. The shell handles that itself.
 pub(crate) async fn interruption(common: &Common) -> Failure {
     if common.at_prompt || tokio::signal::ctrl_c().await.is_err() {
         std::future::pending::<()>().await;

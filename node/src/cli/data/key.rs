@@ -15,7 +15,7 @@ use crate::cli::syntax::command::{Common, Comparison, Get, Outcome, Put};
 use crate::cli::terminal::output::{Output, done, json_bytes};
 use crate::cli::terminal::progress::Meter;
 
-/// Default timeout of an outcome query, which may have to wait until no attempt can be under way.
+/// Default timeout of an outcome query, which may have to wait until no attempt can be in flight.
 const OUTCOME_TIMEOUT: Duration = Duration::from_secs(15);
 
 pub(crate) async fn put(common: &Common, put: Put, output: &mut Output) -> Result<(), Failure> {

@@ -122,7 +122,7 @@ impl TryFrom<RawScan> for Scan {
 }
 
 impl Scan {
-    /// Returns why the bounds leave no room for any key, or `None` if they do.
+    /// Returns why the bounds exclude every key, or `None` if they do.
     fn contradiction(&self) -> Option<&'static str> {
         let is_past_end = |key: &[u8]| !self.end.is_empty() && key >= self.end.as_slice();
         if is_past_end(&self.start) {

@@ -124,7 +124,7 @@ impl AsyncRead for Input {
 }
 
 /// Sends a value until it is stored, or until Ctrl-C. If a part of it has arrived by then, the
-/// error says how to go on.
+/// error says how to proceed.
 pub(crate) async fn send(
     common: &Common,
     put: PutStream<'_>,
@@ -134,7 +134,7 @@ pub(crate) async fn send(
 ) -> Result<Uploaded, Failure> {
     let upload = put.upload_id();
     let interrupted = async {
-        // The shell handles Ctrl-C by itself.
+        // The shell handles Ctrl-C itself.
         if common.at_prompt || tokio::signal::ctrl_c().await.is_err() {
             std::future::pending::<()>().await;
         }

@@ -132,7 +132,7 @@ async fn closed_pipe() {
         let stdout = io::stdout().as_fd().try_clone_to_owned().ok()?;
         let kind = FileType::from_raw_mode(fstat(&stdout).ok()?.st_mode);
         (kind == FileType::Fifo).then_some(())?;
-        // Nothing is written through it, so the pipe may go on blocking.
+        // Nothing is written through it, so the pipe may keep blocking.
         let end = pipe::Sender::from_owned_fd_unchecked(stdout).ok()?;
         end.ready(Interest::ERROR).await.ok()
     };

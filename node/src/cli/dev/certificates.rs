@@ -11,7 +11,7 @@ use dunlin_protocol::forms::read_pem;
 use super::layout::{cannot, remove, store};
 use crate::cli::failure::Failure;
 
-/// Returns the cluster's authority. Creates one at the first start, and again when it expires soon.
+/// Returns the cluster's CA. Creates one at the first start, and again when it expires soon.
 pub(super) fn authority(root: &Path) -> Result<ClusterCa, Failure> {
     let (cert, key) = (root.join("ca.pem"), root.join("ca-key.pem"));
     if cert.exists() && key.exists() {
@@ -31,7 +31,7 @@ pub(super) fn authority(root: &Path) -> Result<ClusterCa, Failure> {
     Ok(ca)
 }
 
-/// Issues a certificate, unless there is one of this authority that does not expire soon.
+/// Issues a certificate, unless there is one of this CA that does not expire soon.
 pub(super) fn certify(
     ca: &ClusterCa,
     cert: &Path,

@@ -83,7 +83,7 @@ struct Begun {
     regions: Vec<String>,
     #[serde(default)]
     zones: Vec<String>,
-    /// Left out unless it was chosen, because earlier programs refuse a field that they lack.
+    /// Left out unless it was chosen, because earlier releases refuse a field that they lack.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     partition_bits: Option<u8>,
 }
@@ -317,7 +317,7 @@ impl Node {
         remove(&self.pid)?;
         let mut network = NetworkSection::default();
         if is_local && dev.wan.is_none() {
-            // Loopback carries large packets, and the lines between regions do not.
+            // Loopback carries large packets, and the links between regions do not.
             network.max_mtu = LARGEST_MTU;
         }
         let config = ConfigFile {
@@ -365,7 +365,7 @@ fn loopback() -> IpAddr {
 }
 
 pub(super) fn store(file: &Path, bytes: &[u8]) -> Result<(), Failure> {
-    // A file that does not change needs no room on a full disk.
+    // A file that does not change needs no space on a full disk.
     if fs::read(file).is_ok_and(|found| found == bytes) {
         return Ok(());
     }

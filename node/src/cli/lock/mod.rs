@@ -29,7 +29,7 @@ use crate::cli::terminal::output::{Output, say};
 const LOST: u8 = 9;
 /// A wait is mentioned after this time.
 const QUIET_WAIT: Duration = Duration::from_secs(1);
-/// How long to wait for the error of a renewal that is still under way when the lock is given up.
+/// How long to wait for the error of a renewal that is still in flight when the lock is given up.
 const CAUSE_WAIT: Duration = Duration::from_secs(2);
 /// How often that error is looked for.
 const LOOK_AGAIN: Duration = Duration::from_millis(50);

@@ -4,7 +4,7 @@
 //! `dunlin lock` cannot be the subreaper itself: it may have inherited children, whose orphans look
 //! like those of the command. The reaper also kills the command if `dunlin lock` is killed.
 //!
-//! Safe Rust runs no code between `fork` and `exec`. So this program executes itself under other
+//! Safe Rust runs no code between `fork` and `exec`. So this binary executes itself under other
 //! names: as the reaper, and as the launcher, which then becomes the command.
 
 use std::ffi::OsString;

@@ -37,7 +37,7 @@ const KEY_FILE_START: &str = ".dunlin-join-";
 const END: &str = "-----END PRIVATE KEY-----\n";
 
 /// The folder of new nodes. If joining is interrupted, the next attempt with the same invitation
-/// finds it, and goes on with the same keys. The configuration is written last.
+/// finds it, and resumes with the same keys. The configuration is written last.
 pub(super) struct Folder {
     keys: Vec<String>,
     /// Where the files are created.
@@ -53,7 +53,7 @@ pub(super) struct Enrolled {
     pub(super) nodes: Vec<(NodeId, String)>,
     /// The address of the first one.
     pub(super) address: String,
-    /// The certificates of the authorities that the cluster trusts.
+    /// The certificates of the CAs that the cluster trusts.
     pub(super) authorities: String,
     /// The configuration file of the node that let it in.
     pub(super) settings: String,
@@ -200,7 +200,7 @@ pub(super) fn key_file(secret: &[u8]) -> String {
     format!("{KEY_FILE_START}{}", &blake3::hash(secret).to_hex()[..16])
 }
 
-/// Adds to a failure how to go on although `node` is a member already.
+/// Adds to a failure how to proceed although `node` is a member already.
 pub(super) fn with_resume_hint(node: NodeId, failure: Failure) -> Failure {
     let advice = format!(
         "Node {node} is a member now, but is not complete. Run the same command again to resume"

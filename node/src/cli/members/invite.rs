@@ -69,7 +69,7 @@ pub(super) async fn invite(
     };
     let context = find(common.context.as_deref())?;
     let known = issuer::find(client).await?;
-    // Without an issuer, this needs the operator's authority. Find out before asking.
+    // Without an issuer, this needs the operator's CA. Find out before asking.
     let root = match &known {
         None => Some(root(&context)?),
         Some(_) => None,
@@ -113,7 +113,7 @@ pub(super) async fn invite(
     output.line(format!("  {command}"))
 }
 
-/// Invites a member to fetch a new certificate, because its old one has ended.
+/// Invites a member to fetch a new certificate, because its old one has expired.
 pub(super) async fn renew(
     common: &Common,
     client: &Client,
@@ -146,7 +146,7 @@ pub(super) async fn renew(
     output.line(format!("  {command}"))
 }
 
-/// Creates an invitation. Returns its token, and when it ends.
+/// Creates an invitation. Returns its token, and when it expires.
 async fn create(
     client: &Client,
     context: &Path,
@@ -158,7 +158,7 @@ async fn create(
     Ok(invitations::create(client, issuer, &ca_pem, purpose, lifetime).await?)
 }
 
-/// Loads the operator's authority, which lies beside the context file.
+/// Loads the operator's CA, which lies beside the context file.
 fn root(context: &Path) -> Result<ClusterCa, Failure> {
     load(context.parent().unwrap_or(Path::new(""))).map_err(|failure| {
         let advice = "The cluster cannot issue certificates yet. Run `dunlin certificate delegate` once, on the machine that has ca-key.pem";

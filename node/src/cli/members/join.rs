@@ -67,7 +67,7 @@ pub(super) async fn join(common: &Common, join: Join, output: &mut Output) -> Re
     let client = Client::connect(options)
         .await
         .map_err(|error| match error {
-            // The nodes do not accept the certificate of an invitation that has ended.
+            // The nodes do not accept the certificate of an invitation that has expired.
             ConnectError::Refused {
                 status: Status::Unauthenticated,
                 ..
@@ -277,7 +277,7 @@ async fn renew(
 ) -> Result<PathBuf, Failure> {
     let configs = Config::load(file, None)?;
     let cannot = |e: io::Error| Failure::local(format!("the certificate's files: {e}"));
-    // An interrupted attempt goes on with the same key. If the file is for several nodes, only the
+    // An interrupted attempt resumes with the same key. If the file is for several nodes, only the
     // answer tells which of them is invited. They have the same names, and the files of one that
     // has left may be gone.
     let mut certificates = configs.iter().map(|config| &config.tls.cert);
@@ -308,7 +308,7 @@ async fn renew(
         cert_pem: admission.certificate,
         key_pem,
     };
-    // The authority may have been replaced since the node ran.
+    // The CA may have been replaced since the node ran.
     install_authorities(files, &admission.authorities).map_err(cannot)?;
     install_certificate(files, &made).map_err(cannot)?;
     dunlin_durable::remove(&next).map_err(cannot)?;

@@ -1,4 +1,4 @@
-//! How many nodes fit this machine, or the container that the program runs in.
+//! How many nodes fit this machine, or the container that the binary runs in.
 
 use dunlin_node::config::TransportSettings;
 use dunlin_storage::Options;

@@ -1,4 +1,4 @@
-//! `dunlin recover`: goes on after a majority was lost for good, or is damaged.
+//! `dunlin recover`: continues after a majority was lost for good, or is damaged.
 
 use std::collections::BTreeSet;
 

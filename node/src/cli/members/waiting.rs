@@ -27,7 +27,7 @@ pub(super) async fn wait(
     leaving: Option<NodeId>,
 ) -> Result<(), Failure> {
     let interrupted = async {
-        // The shell handles Ctrl-C by itself.
+        // The shell handles Ctrl-C itself.
         if common.at_prompt || tokio::signal::ctrl_c().await.is_err() {
             std::future::pending::<()>().await;
         }

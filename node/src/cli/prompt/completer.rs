@@ -140,7 +140,7 @@ impl rustyline::completion::Completer for Completer {
 }
 
 impl Validator for Completer {
-    /// Lets a command go on in the next line if a quote is not closed.
+    /// Lets a command continue on the next line if a quote is not closed.
     fn validate(&self, context: &mut ValidationContext<'_>) -> Result<ValidationResult> {
         let mut pending = super::pending::Pending::default();
         let lines = context.input().split('\n');

@@ -205,7 +205,7 @@ impl Prompt {
         let own = self.link.common();
         let is_same = (&common.context, &common.at, &common.region, common.timeout)
             == (&own.context, &own.at, &own.region, own.timeout);
-        // `watch` and `top` end by themselves at Ctrl-C. So does `bench`, and prints its figures.
+        // `watch` and `top` exit on their own at Ctrl-C. So does `bench`, and prints its figures.
         // Without a terminal, Ctrl-C ends the whole shell.
         let is_awaited = io::stdin().is_terminal()
             && !matches!(

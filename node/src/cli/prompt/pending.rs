@@ -4,7 +4,7 @@ use std::ffi::OsString;
 
 use super::words;
 
-/// The lines of a command so far. A command goes on in the next line if a quote is not closed, or
+/// The lines of a command so far. A command continues on the next line if a quote is not closed, or
 /// if the line ends in a backslash.
 #[derive(Default, Debug)]
 pub(super) struct Pending {

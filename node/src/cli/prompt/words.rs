@@ -3,8 +3,8 @@
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt;
 
-/// Splits a command. Returns `None` if the command goes on in the next line, because a quote is not
-/// closed, or because the line ends in a backslash.
+/// Splits a command. Returns `None` if the command continues on the next line, because a quote is
+/// not closed, or because the line ends in a backslash.
 pub(super) fn split(command: &[u8]) -> Option<Vec<OsString>> {
     let words = shlex::bytes::split(command)?;
     Some(words.into_iter().map(OsString::from_vec).collect())

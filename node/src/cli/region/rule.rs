@@ -42,7 +42,7 @@ pub(crate) fn parse(
     Ok((None, settings))
 }
 
-/// Parses `REGION=N`. The error goes on after the name of the option.
+/// Parses `REGION=N`. The error continues after the name of the option.
 fn entry(text: &str) -> Result<(&str, u8), String> {
     let is_number = |text| parse_integer::<u64>(text).is_ok();
     let Some((region, count)) = text.rsplit_once(['=', ':']) else {

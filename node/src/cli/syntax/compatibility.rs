@@ -9,7 +9,7 @@ use dunlin_protocol::Status;
 
 use super::args::Args;
 
-/// Notes all that may be typed behind `path`, also what the help hides.
+/// Notes all that may be typed after `path`, also what the help hides.
 fn note_words(path: &str, command: &clap::Command, words: &mut BTreeSet<String>) {
     for argument in command.get_arguments() {
         let longs = argument.get_long().into_iter();

@@ -28,7 +28,7 @@ const MAX_AUDIT_BYTES: usize = 16 << 20;
 const AUDIT_TIMEOUT: Duration = Duration::from_millis(100);
 /// How long a process that ends waits for a reader that takes nothing.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(3);
-/// Pause before another write to a full pipe that somebody has made non-blocking.
+/// Backoff before another write to a full pipe that somebody has made non-blocking.
 const PAUSE: Duration = Duration::from_millis(10);
 
 static STDOUT: OnceLock<Spool> = OnceLock::new();
@@ -133,7 +133,7 @@ impl Spool {
         self.0.is_json.load(Ordering::Relaxed)
     }
 
-    /// Returns the number of lines that found no room, or could not be written.
+    /// Returns the number of lines that found no space, or could not be written.
     pub(crate) fn dropped(&self) -> u64 {
         self.lock().dropped
     }

@@ -1,4 +1,4 @@
-//! The checks of a node's certificate, its key and its authority.
+//! The checks of a node's certificate, its key and its CA.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;

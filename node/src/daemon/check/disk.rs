@@ -21,7 +21,7 @@ use crate::inspect;
 const SYNCS: usize = 5;
 /// A sync that usually takes longer gets a warning, because every write waits for one.
 const SLOW_SYNC: Duration = Duration::from_millis(50);
-/// Less room than this gets a warning.
+/// Less free space than this gets a warning.
 const LITTLE_BYTES: u64 = 1 << 30;
 /// The type of tmpfs, see statfs(2).
 const TMPFS: i128 = 0x0102_1994;

@@ -44,7 +44,7 @@ pub(super) struct Source {
 #[derive(Debug, Default)]
 pub(in crate::daemon) struct SpanCounts {
     pub(super) exported: AtomicU64,
-    /// Those for which the queue had no room.
+    /// Those for which the queue had no space.
     pub(super) overflowed: AtomicU64,
     /// Those that the collector did not take.
     pub(super) failed: AtomicU64,
@@ -81,7 +81,7 @@ impl SpanQueue {
         counts
     }
 
-    /// Adds a span, or drops it if there is no room.
+    /// Adds a span, or drops it if there is no space.
     fn push(&self, source: &Arc<Source>, span: Span) {
         let bytes = byte_len(&span);
         let mut waiting = self.lock();

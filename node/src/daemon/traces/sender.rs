@@ -48,7 +48,7 @@ pub(super) struct Sender {
 /// Why the collector has not taken a batch.
 struct Refusal {
     why: String,
-    /// The shortest pause before another attempt, or `None` if that would fail, too.
+    /// The shortest backoff before another attempt, or `None` if that would fail, too.
     retry_after: Option<Duration>,
 }
 

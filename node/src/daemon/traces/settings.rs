@@ -28,7 +28,7 @@ const OWN_HEADERS: [&str; 4] = [
 pub(super) struct Settings {
     pub(super) url: Url,
     pub(super) headers: HeaderMap,
-    /// The file of the authorities that may certify the collector, instead of the system's.
+    /// The file of the CAs that may certify the collector, instead of the system's.
     pub(super) authority: Option<PathBuf>,
     /// The files of the client certificate and its key, for mutual TLS.
     pub(super) identity: Option<(PathBuf, PathBuf)>,

@@ -186,7 +186,7 @@ impl Network {
         out
     }
 
-    /// Starts a node on a host with this command, which goes on running.
+    /// Starts a node on a host with this command, which keeps running.
     pub(super) fn start(&mut self, host: usize, command: &str) {
         let log = std::fs::File::create(self.home(host).join("log")).expect("a file");
         let mut child = self.shell(host, &format!("exec {command}"));
@@ -214,7 +214,7 @@ impl Network {
         }
     }
 
-    /// Waits until the nodes of a host have ended by themselves.
+    /// Waits until the nodes of a host have exited.
     pub(super) fn await_end(&mut self, host: usize) {
         for mut node in self.hosts[host - 1].nodes.drain(..) {
             assert!(node.wait().expect("it ends").success());

@@ -63,7 +63,7 @@ impl Node {
             let (_, address) = line.split_once("serving HTTP address=")?;
             Some(address.parse().expect("an address"))
         });
-        // The node goes on to log, and would fail if nobody read it.
+        // The node keeps logging, and would fail if nobody read it.
         std::thread::spawn(move || log.for_each(drop));
         Self {
             process,

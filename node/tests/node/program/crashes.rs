@@ -69,8 +69,8 @@ fn nothing_that_was_acknowledged_is_lost_when_all_nodes_are_killed() {
     dev.stop();
 }
 
-/// After a restart, a node draws stamps above all that it drew before. A client that does not know
-/// those stamps must not write below them.
+/// After a restart, a node generates stamps above all that it generated before. A client that does
+/// not know those stamps must not write below them.
 #[test]
 fn a_write_is_not_older_than_what_was_there_before_it() {
     let home = Home::new();

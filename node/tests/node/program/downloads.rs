@@ -8,7 +8,7 @@ use dunlin_client::{Client, Context};
 
 use super::{Home, Ran};
 
-/// Runs a line of `sh`, in which `$D` is the program.
+/// Runs a line of `sh`, in which `$D` is the binary.
 fn sh(home: &Home, line: &str) -> Ran {
     let mut command = home.command("sh");
     command.env("D", env!("CARGO_BIN_EXE_dunlin"));
@@ -43,7 +43,7 @@ fn a_download_keeps_what_is_at_its_target() {
         let mode = fs::metadata(path("later")).expect("there").mode();
         assert_eq!(mode & 0o777, 0o640);
 
-        // The links stand for the devices, which a faulty program run by root would replace.
+        // The links stand for the devices, which a faulty binary run by root would replace.
         symlink("/dev/null", path("null")).expect("linked");
         symlink("/dev/stdout", path("stdout")).expect("linked");
         run("COPY null").expect(0);

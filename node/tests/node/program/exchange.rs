@@ -69,7 +69,7 @@ fn an_export_comes_back_the_same() {
     home.pipe(rows.text(), "import - --keyspace a").expect(0);
     assert!(home.dunlin("get streamed --keyspace a").expect(0).text() == text);
 
-    // An export that fails leaves no file, and makes the import behind it fail.
+    // An export that fails leaves no file, and makes the import after it fail.
     home.dunlin("export none.csv --keyspace none").expect(7);
     assert!(!home.path("none.csv").exists());
     let failed = home.dunlin("export --keyspace none").expect(7);

@@ -40,7 +40,7 @@ fn what_cannot_go_on_names_its_keyspace_and_the_way_out() {
         "`single`",
     );
 
-    // All else moves by itself.
+    // Everything else moves automatically.
     let mut fourth = home.join(&home.invite("replace 3"));
     names(&home.dunlin("node wait").expect(5).err, "`single`");
     for key in keys() {

@@ -161,7 +161,7 @@ fn a_scan_goes_on_at_a_cursor_and_says_what_it_leaves_out() {
     for line in ["put r/a 1", "put r/b 2", "put r/c --file large"] {
         home.dunlin(&format!("{line} --keyspace chat")).expect(0);
     }
-    // This is the place behind `r/a` in the first partition, and in each other one.
+    // This is the place after `r/a` in the first partition, and in each other one.
     let behind = |partition: u16| {
         let after = Some(dunlin_protocol::Key::new("r/a").expect("a key"));
         let partition = dunlin_protocol::PartitionId(partition);

@@ -1,4 +1,4 @@
-//! The client library against a cluster of real processes, as a program would use it.
+//! The client library against a cluster of real processes, as an application would use it.
 
 use std::time::Duration;
 

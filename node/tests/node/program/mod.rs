@@ -1,4 +1,4 @@
-//! Tests of the program with clusters of real processes on this machine. The tests use the command
+//! Tests of the binary with clusters of real processes on this machine. The tests use the command
 //! line, kill nodes, damage their data and start them again.
 
 mod access;
@@ -173,7 +173,7 @@ impl Home {
         child.wait_with_output().expect("it ends").into()
     }
 
-    /// Runs a node that should stop by itself. Stops it after a minute if it does not.
+    /// Runs a node that should stop on its own. Stops it after a minute if it does not.
     pub(crate) fn serve_until_it_ends(&self, config: &str) -> Ran {
         let mut command = self.command("timeout");
         command.args([

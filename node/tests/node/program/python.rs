@@ -1,4 +1,4 @@
-//! Runs the tests in `python/` against the program: those of the package, and those of the console
+//! Runs the tests in `python/` against the binary: those of the package, and those of the console
 //! in a browser.
 
 use std::fs;

@@ -61,7 +61,7 @@ fn assert_whole(home: &Home) {
     assert!(lease.text().contains("text/plain"), "{}", lease.text());
 }
 
-/// Finishes the upgrade of a cluster whose nodes all run this program.
+/// Finishes the upgrade of a cluster whose nodes all run this binary.
 fn finish_upgrade(home: &Home, version: u32) {
     let format = || {
         let disk = FileDisk::open_to_read(home.path("d/n2/data"));
@@ -109,7 +109,7 @@ fn a_new_cluster_has_the_newest_version() {
     assert!(Identity::load_upto(&disk, Version::OLDEST).is_err());
 }
 
-/// A node that goes back has to read what this program stores before the finish.
+/// A node that goes back has to read what this binary stores before the finish.
 #[test]
 fn a_topology_is_stored_as_the_release_of_its_version_did() {
     for release in ["2bbb64f", "01ec013d", "b4f6752c"] {
@@ -125,7 +125,7 @@ fn dev_folder_opens(release: &str) {
     home.dunlin("verify --data d/n1/data").expect(0);
     let dev = home.dev(3);
     assert_whole(&home);
-    // The topology can change, and serial keys go on from where they were.
+    // The topology can change, and serial keys continue from where they were.
     home.dunlin("keyspace create later").expect(0);
     assert_eq!(home.dunlin("incr sum").expect(0).text().trim(), "4");
     finish_upgrade(&home, Identity::FIRST_FORMAT);

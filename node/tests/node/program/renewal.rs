@@ -92,7 +92,7 @@ fn certificates_are_renewed_before_they_end_and_under_a_new_authority() {
     home.await_status(|members| members.iter().all(|m| m["ready"] == true));
     home.dunlin("put a 1 --level all").expect(0);
 
-    // An invitation ends by the cluster's clock. This one is for a member, so no new node uses it.
+    // An invitation expires by the cluster's clock. This one is for a member, not for a new node.
     let told = home.dunlin("node renew 2 --expires 1s --json").expect(0);
     let told = told.json();
     let token = told["token"].as_str().expect("a token");

@@ -1,4 +1,4 @@
-//! What the program meets on a real machine: host names, and files of others.
+//! What the binary meets on a real machine: host names, and files of others.
 
 use std::collections::BTreeSet;
 use std::fs;

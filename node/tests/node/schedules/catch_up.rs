@@ -287,7 +287,7 @@ fn returning_node_is_level_at_once_and_holds_nobody_up() {
 fn complete_keeps_up_while_writes_come_and_go() {
     let mut net = upgraded();
     net.pass_seconds(3);
-    // The pauses end at every point of a round at rest.
+    // The pauses end at every point of an idle round.
     for pause in (1..40).map(|n| n * 2) {
         for tenth in 0..pause + 20 {
             if tenth >= pause {

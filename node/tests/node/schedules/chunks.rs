@@ -337,7 +337,7 @@ fn a_replaced_value_stays_for_the_whole_grace() {
     assert_eq!(net.held_of(replica, &upload), 0);
 }
 
-/// A client goes on with an old upload while a replica removes it.
+/// A client continues with an old upload while a replica removes it.
 #[test]
 fn no_chunk_is_confirmed_while_its_upload_is_removed() {
     let mut net = tidy_net();

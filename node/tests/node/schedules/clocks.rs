@@ -224,7 +224,7 @@ fn ten_increments(ahead: i64) -> (Duration, Vec<String>) {
             });
         };
         ended.push(outcome.status.to_string());
-        // The other clients go on.
+        // The other clients continue.
         net.ask(0, put(&format!("n{seed}"), "0", Level::Serial));
         net.pass(2);
     }

@@ -158,9 +158,9 @@ fn limits_of_size_and_number_are_definite() {
     }
 }
 
-/// An application makes ids by a clock that is 4 s ahead. Values end by the ids of the operations
-/// that find them, so nobody may take such an id for the time: neither that application, nor
-/// another client that saw what it wrote.
+/// An application makes ids by a clock that is 4 s ahead. Values expire by the ids of the
+/// operations that find them, so nobody may take such an id for the time: neither that application,
+/// nor another client that saw what it wrote.
 #[test]
 fn an_id_from_a_fast_clock_does_not_end_a_lock_early() {
     let mut net = Net::new(5);
@@ -190,7 +190,7 @@ fn an_id_from_a_fast_clock_does_not_end_a_lock_early() {
         ..put("other", "1", Level::Serial)
     };
     let seen = net.operate(node, other).seen;
-    // The client library draws ids above all that it has seen.
+    // The client library generates ids above all that it has seen.
     let above = Stamp::from_hlc(seen.hlc().max(now.hlc()) + 1, 4);
     let again = net.operate(node, lock(above, seen, false));
     assert_eq!(again.status, Status::PreconditionFailed);

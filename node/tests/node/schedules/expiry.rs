@@ -1,4 +1,4 @@
-//! Expired values give their room back, without a read and without the other replicas.
+//! The space of expired values is freed without a read and without the other replicas.
 
 use dunlin_protocol::message::{ClientRequest, Upgrade};
 use dunlin_protocol::register::Register;

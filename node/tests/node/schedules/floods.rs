@@ -1,4 +1,4 @@
-//! A flood on one key or in one keyspace leaves room for the others.
+//! A flood on one key or in one keyspace leaves capacity for the others.
 //!
 //! Each test also runs with the shares switched off, to show that its flood would starve them.
 
@@ -153,7 +153,7 @@ fn hot_keys_are_shown_only_to_those_who_may_read_them() {
         read("hot", Level::Quorum),
         read("hot", Level::Quorum),
     ];
-    // The first one takes all the room, for 3 ms.
+    // The first one takes all the capacity, for 3 ms.
     for operation in operations {
         net.begin(0, operation);
     }

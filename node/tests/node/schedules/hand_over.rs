@@ -115,7 +115,7 @@ fn an_operation_that_was_never_proposed_is_not_left_in_doubt() {
     }
 }
 
-/// If each coordinator decided by itself then, their ballots would fight each other.
+/// If each coordinator decided independently then, their ballots would fight each other.
 #[test]
 fn an_operation_that_a_node_refuses_goes_to_the_next_replica() {
     let mut net = Net::new(5);

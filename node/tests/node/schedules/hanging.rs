@@ -128,9 +128,9 @@ fn a_plain_write_does_not_wait_for_a_replica_that_was_slow_before_it_hung() {
     );
 }
 
-/// `c` is slow, and the proposer at `a` goes on without it for hundreds of rounds. Only `a` accepts
-/// the last proposal. Then the old answers of `c` arrive. One of them would have the id of the last
-/// request if ids were used again after 2,048 requests.
+/// `c` is slow, and the proposer at `a` continues without it for hundreds of rounds. Only `a`
+/// accepts the last proposal. Then the old answers of `c` arrive. One of them would have the id of
+/// the last request if ids were used again after 2,048 requests.
 #[test]
 fn an_old_answer_does_not_count_for_a_later_proposal() {
     let mut net = Net::new(5);

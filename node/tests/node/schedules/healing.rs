@@ -171,7 +171,7 @@ fn lost_member_is_replaced_or_leaves_although_keys_have_two_replicas() {
     }
 }
 
-/// The member that is down has the only sound copy.
+/// The member that is down has the only healthy copy.
 #[test]
 fn no_partition_goes_on_with_a_damaged_replica_alone() {
     let mut net = Net::new(4);

@@ -74,7 +74,7 @@ fn new_keyspace_works_before_all_replicas_know_it() {
     let keyspace = create(&mut net, 0, "a");
     let writing = net.ask(0, within(keyspace, put("k", "1", Level::All)));
     assert_eq!(net.outcome(writing), None);
-    // A client that knows it goes on to another node.
+    // A client that knows it fails over to another node.
     let refused = net.operate(1, within(keyspace, read("k", Level::One)));
     assert_eq!(refused.status, Status::NotReady, "{}", refused.message);
     net.let_go();
@@ -429,7 +429,7 @@ fn nodes_add_up_what_each_of_them_has_counted() {
         );
         assert_eq!(written.status, Status::Ok, "{}", written.message);
     }
-    // This needs room for a new key, and adds none.
+    // This needs space for a new key, and adds none.
     const FITS: Status = Status::PreconditionFailed;
     let probe = || {
         let mut probe = put("new", "1", Level::Serial);

@@ -76,7 +76,7 @@ fn a_write_that_is_refused_for_overload_is_not_stored() {
 fn an_increment_that_is_refused_and_made_again_counts_once() {
     let mut net = small_net();
     let (replicas, stranger) = (net.replicas("n"), net.stranger("n"));
-    // The promises arrive when no replica has room for a proposal any more.
+    // The promises arrive when no replica has capacity for a proposal any more.
     net.hold(|message| matches!(message.body, Body::Reply(..)));
     let first = net.ask(stranger, increment("n"));
     replicas.iter().for_each(|replica| fill(&mut net, *replica));

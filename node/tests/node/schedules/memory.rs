@@ -13,7 +13,7 @@ use super::net::{Net, operation, put};
 fn a_scan_gets_past_deleted_keys() {
     const KEYS: usize = 400;
     const LEN: usize = 4_000;
-    // Room for eight pages of 50 keys from two replicas.
+    // Capacity for eight pages of 50 keys from two replicas.
     let mut net = Net::replicated(3, 3, |config| {
         config.coordinator.max_in_flight_bytes = 2 * 8 * 50 * LEN / 2
     });
@@ -100,7 +100,7 @@ fn rounds_of_one_operation_do_not_fill_the_coordinator() {
     let waiting = net.ask(stranger, small);
     (0..60).for_each(|_| net.pass(100));
     assert_eq!(net.outcome(waiting), None);
-    // One small value is under way. A second operation still has two thirds of the room.
+    // One small value is in flight. A second operation still has two thirds of the capacity.
     let other = net.operate(stranger, put("other", &"y".repeat(2 * LEN), Level::One));
     assert_eq!(other.status, Status::Ok, "{}", other.message);
 }

@@ -247,7 +247,7 @@ fn node_whose_disk_hangs_is_replaced() {
     assert_eq!(value(&found), Some(&b"1"[..]), "{}", found.message);
 }
 
-/// The members report to it what they have copied, but it can draw no stamps.
+/// The members report to it what they have copied, but it cannot generate stamps.
 #[test]
 fn first_keeper_may_hang() {
     let mut net = Net::new(3);
@@ -261,7 +261,7 @@ fn first_keeper_may_hang() {
     assert_eq!(value(&found), Some(&b"1"[..]), "{}", found.message);
 }
 
-/// Two of the three old replicas are sound, and one of the two new ones.
+/// Two of the three old replicas are healthy, and one of the two new ones.
 #[test]
 fn damaged_replica_heals_while_the_replicas_get_fewer() {
     let mut net = Net::new(3);

@@ -156,7 +156,7 @@ pub(crate) struct Net {
     /// What each node was started with.
     configs: Vec<NodeConfig>,
     millis: u64,
-    /// The messages under way that are not held back.
+    /// The messages in flight that are not held back.
     pub(crate) queue: VecDeque<Message>,
     pub(crate) held: Vec<Message>,
     /// The effects of [`call`](Self::call), by node.
@@ -293,7 +293,7 @@ impl Net {
         }
     }
 
-    /// Kills the process of a node and starts it again. What was under way from it and to it is
+    /// Kills the process of a node and starts it again. What was in flight from it and to it is
     /// lost.
     pub(crate) fn restart(&mut self, node: usize) {
         let config = &mut self.configs[node];

@@ -1,4 +1,4 @@
-//! Chunks and catch-up cross an ocean once for each region.
+//! Chunks and catch-up cross the WAN once for each region.
 
 use std::cell::Cell;
 use std::rc::Rc;
@@ -12,7 +12,7 @@ use super::chunks::Upload;
 use super::expiry::{register, upgrade};
 use super::net::{Body, Message, Net, put};
 
-/// The nodes beyond the ocean. The four others are a quorum.
+/// The nodes across the WAN. The four others are a quorum.
 const FAR: &[usize] = &[4, 5, 6];
 /// The length of the large values. Each has eight chunks.
 const LEN: usize = 8 << 10;

@@ -98,7 +98,7 @@ fn a_write_at_all_with_an_id_of_the_callers_is_on_all_replicas() {
     );
 }
 
-/// The coordinator has no room for the value that an increment reads.
+/// The coordinator has no capacity for the value that an increment reads.
 #[test]
 fn an_increment_that_finds_no_room_for_the_value_does_not_ask_again_and_again() {
     const LEN: usize = 1 << 15;
@@ -111,7 +111,7 @@ fn an_increment_that_finds_no_room_for_the_value_does_not_ask_again_and_again() 
         Status::Ok
     );
     net.pass(2_000);
-    // Two reads take all the room, because the second replica does not answer them.
+    // Two reads take all the capacity, because the second replica does not answer them.
     let near = replicas[0];
     net.hold(move |message| {
         message.from != near

@@ -88,7 +88,7 @@ fn last_node_goes_on_and_others_join_it() {
     assert_eq!(value(&found), Some(&b"new"[..]), "{}", found.message);
 }
 
-/// The lost nodes still run, without a connection to the others, and go on deciding. Once they hear
+/// The lost nodes still run, without a connection to the others, and keep deciding. Once they hear
 /// of the others, nothing of that counts.
 #[test]
 fn members_that_come_back_answer_for_nothing() {
@@ -173,7 +173,7 @@ fn half_of_the_members_goes_on_after_a_restart() {
     }
 }
 
-/// A change of the members was under way when the majority was lost.
+/// A change of the members was in progress when the majority was lost.
 #[test]
 fn earlier_change_does_not_undo_the_recovery() {
     let mut net = Net::new(3);

@@ -12,7 +12,7 @@ use dunlin_protocol::{
 use super::expiry::upgrade;
 use super::net::{Body, Message, Net, operation, put, put_for, read, value};
 
-/// Four nodes, of which each has one round of a key under way before reads wait.
+/// Four nodes, of which each has one round of a key in flight before reads wait.
 fn net() -> Net {
     Net::on_disks(4, 3, 64 << 10, |it| it.coordinator.max_read_rounds = 1)
 }

@@ -1,4 +1,4 @@
-//! Chunks that seem unused to a wrong clock, and chunks that a quota has no room for.
+//! Chunks that seem unused to a wrong clock, and chunks that exceed a quota.
 
 use dunlin_protocol::{Action, KeyspaceId, Level, Mutation, Setting, Status};
 

@@ -128,7 +128,7 @@ fn a_new_member_takes_no_topology_from_another_new_one() {
     net.decide(0, joining(4, None));
     net.pass_seconds(1);
     assert!(net.start(0));
-    // That one runs an older program, which has dropped the version.
+    // That one runs an older binary, which has dropped the version.
     let mut known = (**net.nodes[3].placement().topology()).clone();
     for _ in 0..2 {
         let (epoch, topology, mark) = (known.epoch, encode_topology(&known), Millis::NONE);

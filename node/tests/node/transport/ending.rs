@@ -11,7 +11,7 @@ use rcgen::{CertificateParams, ExtendedKeyUsagePurpose, Issuer, KeyPair};
 
 use super::{Asker, CLUSTER, Node, client, not_found, raw_connection, run};
 
-/// Issues a certificate that ends in a few seconds.
+/// Issues a certificate that expires in a few seconds.
 fn short_lived(ca: &ClusterCa, names: &[String]) -> CertifiedKey {
     let authority = KeyPair::from_pem(&ca.key_pem()).expect("a key");
     let issuer = Issuer::from_ca_cert_pem(ca.cert_pem(), &authority).expect("an authority");

@@ -46,7 +46,7 @@ fn held(record: &Record) -> Held<u64> {
 }
 
 /// Creates a register with a record (unless its stamp is 0), its ballot, a promise, and a pending
-/// with this ballot and stamp.
+/// proposal with this ballot and stamp.
 fn register(stamp: u64, ballot: u64, promised: u64, pending: Option<(u64, u64)>) -> Register<u64> {
     Register {
         record: (stamp > 0).then(|| held(&value(stamp))),

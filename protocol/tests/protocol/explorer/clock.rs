@@ -6,8 +6,8 @@ use dunlin_protocol::{HybridClock, Millis, NodeId, Now, Stamp, Tick};
 
 use super::world::TIMES;
 
-/// The clocks of a client and of its coordinating node. The first draws operation ids, the second
-/// ballots and stamps.
+/// The clocks of a client and of its coordinating node. The first generates operation ids, the
+/// second ballots and stamps.
 #[derive(Clone, Debug)]
 pub(crate) struct Clock {
     origin: u64,
@@ -47,7 +47,7 @@ impl Clock {
         self.last.max(self.wall(now).0 << 16).max(seen)
     }
 
-    /// Draws an operation id.
+    /// Generates an operation id.
     pub(crate) fn draw(&mut self, now: Millis) -> Stamp {
         self.last = self.hlc(now).max(self.last + 1);
         Stamp::from_hlc(self.last, self.origin)

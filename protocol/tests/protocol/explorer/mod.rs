@@ -41,7 +41,7 @@ pub(crate) enum Break {
     WriteOnSerialKey,
     /// 1.3: Commit replaces a newer record.
     CommitBackwards,
-    /// 1.5 P2 and 1.6: coordinators ignore pendings.
+    /// 1.5 P2 and 1.6: coordinators ignore pending proposals.
     IgnorePendings,
     /// 1.5 P2: every record counts as stable.
     CallAllStable,

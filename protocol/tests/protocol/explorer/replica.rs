@@ -116,7 +116,7 @@ impl Replica {
         change.is_some()
     }
 
-    /// Restarts the replica. Everything was durable before its answer, so a sound replica comes
+    /// Restarts the replica. Everything was durable before its answer, so a healthy replica comes
     /// back as it was.
     pub(crate) fn restart(&mut self) {
         if self.broken == Break::ForgetPromise {

@@ -2,7 +2,7 @@
 
 use dunlin_protocol::SplitMix;
 
-/// What a schedule draws from.
+/// What a schedule is generated from.
 pub(crate) struct Rng(SplitMix);
 
 impl Rng {

@@ -1,4 +1,4 @@
-//! `Scenario`: what is drawn before a schedule begins, such as replicas, clients, their operations
+//! `Scenario`: what is chosen before a schedule begins, such as replicas, clients, their operations
 //! and their clocks.
 
 use dunlin_protocol::{Quorums, ReplicaSet};

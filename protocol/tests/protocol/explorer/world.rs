@@ -1,4 +1,4 @@
-//! `World`: one key, its replicas, its coordinators, and the messages under way.
+//! `World`: one key, its replicas, its coordinators, and the messages in flight.
 //!
 //! A request and its reply are one step, unless the reply is lost. A request that is never
 //! delivered is lost, and one that is delivered twice is duplicated. A coordinator that gives up
@@ -187,7 +187,7 @@ impl<'a> World<'a> {
             .expect("every operation has a first attempt")
     }
 
-    /// Begins an operation, and draws its id.
+    /// Begins an operation, and generates its id.
     fn invoke(&mut self, client: usize, op: usize) {
         let op_id = self.actors[client].clock.draw(self.now);
         let serial = (0..self.replicas.len())
@@ -398,7 +398,7 @@ impl<'a> World<'a> {
         }
     }
 
-    /// Crashes a coordinator. What it has sent is still under way.
+    /// Crashes a coordinator. What it has sent is still in flight.
     pub(crate) fn give_up(&mut self, client: usize) {
         if let Some(work) = &self.actors[client].work {
             let (step, attempt) = (work.step, work.attempt);

@@ -1,6 +1,6 @@
 use super::*;
 
-/// A put whose value ends between 100 and 110.
+/// A put whose value expires between 100 and 110.
 fn until(event: Event) -> Event {
     Event {
         expiry: Expiry {

@@ -22,7 +22,7 @@ use super::plan::settings::times_with;
 use crate::cluster::Net;
 use crate::trace::seconds;
 
-/// Pause before a request is made again.
+/// Backoff before a request is made again.
 pub(super) const RETRY: Duration = Duration::from_millis(400);
 /// Longer values are stored in chunks, unless the plan has megabytes.
 pub(super) const CHUNK_LEN: u32 = 1 << 10;
@@ -41,7 +41,7 @@ pub(super) struct Journal {
     pub(super) marks: RefCell<BTreeSet<&'static str>>,
     /// When the present round began.
     pub(super) start: Cell<Tick>,
-    /// Whether its faults go on, or its operator does.
+    /// Whether its faults continue, or its operator does.
     pub(super) is_busy: Cell<bool>,
     /// The number of keys that were inserted beside the workloads.
     pub(super) inserted: Cell<u64>,

@@ -22,7 +22,7 @@ pub(in crate::trial) struct Observation {
     /// The watermarks, in the time of the run.
     pub(in crate::trial) fresh: Option<Tick>,
     pub(in crate::trial) complete: Option<Tick>,
-    /// The record. A pending does not count.
+    /// The record. A pending proposal does not count.
     pub(in crate::trial) head: RecordHead,
     pub(in crate::trial) ballot: Ballot,
     /// The ballot and the record of the pending proposal.

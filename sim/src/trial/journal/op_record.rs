@@ -37,7 +37,7 @@ pub(in crate::trial) struct OpRecord {
     pub(in crate::trial) may_be_retried: bool,
     /// The outcome query that the user made afterwards.
     pub(in crate::trial) asked: Option<Asked>,
-    /// Whether it has to succeed: the cluster was healthy, had room, and allows its level.
+    /// Whether it has to succeed: the cluster was healthy, had capacity, and allows its level.
     pub(in crate::trial) must_succeed: bool,
     /// Whether its level is a quorum, or more.
     pub(in crate::trial) is_at_quorum: bool,

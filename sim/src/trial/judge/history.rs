@@ -1,7 +1,7 @@
 //! Has the checker judge the history of a key (docs/protocol.md 1.11).
 //!
-//! If an operator has given up writes at a quorum, the history has a gap. It goes on with the first
-//! value that is read or written after the recovery.
+//! If an operator has given up writes at a quorum, the history has a gap. It continues with the
+//! first value that is read or written after the recovery.
 
 use dunlin_protocol::{OpId, Stamp, Status, Tick};
 
@@ -14,7 +14,7 @@ use crate::trial::invariant::Invariant;
 use crate::trial::journal::facts::Loss;
 use crate::trial::journal::op_record::OpRecord;
 
-/// Stands for an operation id that the coordinator drew, and that no client was told.
+/// Stands for an operation id that the coordinator generated, and that no client was told.
 const UNNAMED: OpId = Stamp::from_bits(1);
 
 impl Case<'_> {
@@ -40,7 +40,7 @@ impl Case<'_> {
         }
     }
 
-    /// A write that was under way during a snapshot may be pending in it. After a rollback before
+    /// A write that was in flight during a snapshot may be pending in it. After a rollback before
     /// this time, its outcome is open again.
     fn reopened(self, mut events: Vec<Event>, by: Tick) -> Vec<Event> {
         let rollbacks = self
@@ -129,7 +129,7 @@ impl Case<'_> {
                 false => Promise::Weak,
             },
             call,
-            // If the coordinator drew the id, the client knows it only as a plain write's version.
+            // If the coordinator generated the id, the client sees only a plain write's version.
             op_id: if op.op_id.is_zero() {
                 op.outcome.version.max(UNNAMED)
             } else {

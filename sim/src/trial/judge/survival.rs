@@ -174,7 +174,7 @@ impl Case<'_> {
         };
         let (early, late) = (self.facts.lead + ID_ERROR, self.facts.lag + ID_ERROR);
         let (earliest, latest) = match write.op_id {
-            // The coordinator drew the id, perhaps after the client had given up.
+            // The coordinator generated the id, perhaps after the client had given up.
             OpId::ZERO => (
                 (write.invoked + ttl).since(Tick(0) + early + late),
                 Tick::NEVER,

@@ -112,7 +112,7 @@ impl Report {
             what,
             history: None,
         });
-        // The last number proves that both runs of a seed drew as many.
+        // The last number proves that both runs of a seed consumed as many.
         let (mut trace, acted) = (world.network.lock().trace.clone(), journal.acted.borrow());
         trace.add(world.now(), "end", &[world.draw()], String::new);
         let parts = Parts::default().with(acted.iter().flat_map(|it| it.iter()));

@@ -8,7 +8,7 @@ use dunlin_client::{Change, Client, NodeId, Serial, Stamp};
 use super::{BOUNDED, QUORUM, REGIONS, SERIAL, Work, measure};
 use crate::cluster::{Net, Result};
 
-/// Pause between two operations of a client.
+/// Delay between two operations of a client.
 const PAUSE: Duration = Duration::from_millis(100);
 /// How many keys a client uses in turn, unless it puts: then each one is new.
 const KEYS: usize = 4;

@@ -69,7 +69,7 @@ impl Operator {
         self.journal.insist("set auto-remove", set).await;
     }
 
-    /// Draws faults that make a node look dead to some members, or to all.
+    /// Generates faults that make a node look dead to some members, or to all.
     async fn draw_outage(&self, node: usize, random: &mut Random) -> Vec<Fault> {
         let mut others = self.world().members();
         others.retain(|it| *it != node);

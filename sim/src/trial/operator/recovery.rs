@@ -266,7 +266,7 @@ impl Operator {
         }
     }
 
-    /// Whether so many replicas are lost or rotten that the others may not go on without an
+    /// Whether so many replicas are lost or rotten that the others may not continue without an
     /// operator (docs/protocol.md 2.5).
     fn needs_recovery(&self) -> bool {
         let topology = self.journal.topology();

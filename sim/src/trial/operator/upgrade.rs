@@ -18,7 +18,7 @@ const FINISH_TIMEOUT: Duration = Duration::from_secs(3);
 const LOOK: Duration = Duration::from_millis(50);
 
 impl Operator {
-    /// Replaces the programs one by one, lets a node go back for a while, and finishes the upgrade.
+    /// Replaces the binaries one by one, lets a node go back for a while, and finishes the upgrade.
     pub(in crate::trial) async fn upgrade(self: Rc<Self>, mut random: Random) {
         let (journal, world) = (&self.journal, self.world());
         journal.facts.borrow_mut().upgraded_at = Tick::NEVER;
@@ -89,7 +89,7 @@ impl Operator {
                     versions.values().is_sorted(),
                     "the version falls: {versions:?}"
                 );
-                // A machine may join with an older program. It gets nothing until its upgrade.
+                // A machine may join with an older binary. It gets nothing until its upgrade.
                 for member in topology.staying() {
                     let program = world.machine(member.id.0 as usize).program();
                     assert!(

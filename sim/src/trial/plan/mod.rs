@@ -34,7 +34,7 @@ const MOST_USERS: usize = 6;
 
 #[derive(Clone, Debug)]
 pub(super) struct Plan {
-    /// The parts of the first round. Later ones have the same users, and draw the rest again.
+    /// The parts of the first round. Later ones have the same users, and generate the rest again.
     pub(super) parts: Parts,
     pub(super) layout: Layout,
     /// The version with which the cluster is founded.
@@ -47,7 +47,7 @@ pub(super) struct Plan {
     pub(super) groups: Vec<Range<usize>>,
     pub(super) rounds: Vec<Round>,
     pub(super) users: usize,
-    /// The mean pause of a user between two operations.
+    /// The mean delay of a user between two operations.
     pub(super) think: Duration,
     /// The share of writes that are replaced by reads. A stale replica then stays stale for longer.
     pub(super) read_share: f64,
@@ -63,7 +63,7 @@ pub(super) struct Plan {
     pub(super) inserts: usize,
     /// Whether large values have up to a megabyte. Otherwise chunks are tiny.
     pub(super) has_megabytes: bool,
-    /// Whether the run goes on after its last round, until all tombstones are collected.
+    /// Whether the run continues after its last round, until all tombstones are collected.
     pub(super) collects: bool,
     /// Whether it lasts for days. All keys are then deleted in the end.
     pub(super) is_long: bool,

@@ -55,7 +55,7 @@ impl Preset {
         self.has_regions.unwrap_or(drawn)
     }
 
-    /// Draws parts. Few parts let each one reach its rare states, and many let them meet.
+    /// Picks parts. Few parts let each one reach its rare states, and many let them meet.
     pub(super) fn draw_parts(&self, has_regions: bool, random: &mut Random) -> Parts {
         let density = random.weighted(&[(4, 0.1), (4, 0.25), (2, 0.5), (1, 0.75)]);
         let share = |part: Part| match part {

@@ -57,7 +57,7 @@ pub(in crate::trial) struct Burst {
 }
 
 impl Round {
-    /// Draws a round. `left` is the time that a long trial still has.
+    /// Generates a round. `left` is the time that a long trial still has.
     pub(super) fn new(
         plan: &Plan,
         parts: Parts,
@@ -108,12 +108,12 @@ impl Round {
         }
     }
 
-    /// Draws a time outside of the rest, and well before the end.
+    /// Picks a time outside of the rest, and well before the end.
     pub(in crate::trial) fn moment(&self, random: &mut Random) -> Duration {
         self.at(random.duration(Duration::from_millis(500), self.length * 4 / 5))
     }
 
-    /// Draws when the users are busy: mostly when faults begin and end, and when the operator acts.
+    /// Picks when the users are busy: mostly when faults begin and end, and when the operator acts.
     fn draw_bursts(&mut self, plan: &Plan, random: &mut Random) {
         let faults = self
             .troubles
@@ -125,7 +125,7 @@ impl Round {
             .map(|(at, _)| *at..*at + Duration::from_secs(3));
         let (end, mut times) = (self.at(self.length), Vec::new());
         for Range { start, end } in faults.chain(changes) {
-            // Start just before, so that operations are under way.
+            // Start just before, so that operations are in flight.
             times.push(start.saturating_sub(random.millis(0, 30)));
             if !plan.is_crowded() {
                 times.push(random.duration(start, end));

@@ -16,7 +16,7 @@ pub(in crate::trial) struct Rule {
 }
 
 impl Rule {
-    /// Draws a rule for regions with these numbers of nodes. A region may get fewer replicas than
+    /// Picks a rule for regions with these numbers of nodes. A region may get fewer replicas than
     /// it has nodes, or none. A home gets at least one.
     pub(in crate::trial) fn new(
         regions: &[(&str, u8)],

@@ -42,7 +42,7 @@ impl Plan {
 
     fn settings(&self, node: usize, random: &mut Random) -> Settings {
         let replicas = self.spaces[0].replicas().filter(|_| self.uses_default);
-        // Spare machines have either program.
+        // Spare machines have either binary.
         let is_old = node <= self.layout.founders || node % 2 == 1;
         let mut settings = Settings {
             storage: self.engine(random),
@@ -72,9 +72,9 @@ impl Plan {
         settings
     }
 
-    /// Draws the options of one node's storage engine. Segments, memtables and tables are small, so
-    /// that a run goes through many of them. Some nodes keep every value in a segment, which makes
-    /// garbage.
+    /// Generates the options of one node's storage engine. Segments, memtables and tables are
+    /// small, so that a run goes through many of them. Some nodes keep every value in a segment,
+    /// which makes garbage.
     fn engine(&self, random: &mut Random) -> Options {
         let mut options = Options {
             segment_bytes: random.weighted(&[(1, 8 << 10), (1, 32 << 10)]),

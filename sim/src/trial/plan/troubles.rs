@@ -1,4 +1,4 @@
-//! `Trouble`: the faults of a round. Each part draws its own, so leaving one out keeps the others.
+//! `Trouble`: the faults of a round. Each part generates its own, so omitting one keeps the others.
 
 use std::time::Duration;
 
@@ -72,12 +72,12 @@ impl Round {
         }
     }
 
-    /// Draws the faults that the tests of applications get, too. A short round may have fewer.
+    /// Generates the faults that the tests of applications get, too. A short round may have fewer.
     fn draw_common(&mut self, plan: &Plan, random: &mut Random) {
         let drawing = Drawing {
             nodes: plan.layout.founders,
             clients: plan.users + 3,
-            // Rot is drawn apart.
+            // Rot is generated separately.
             replicas: 1,
             pace: Pace::Within(Duration::from_millis(300)..self.length),
         };
@@ -109,7 +109,7 @@ impl Round {
         }
     }
 
-    /// Draws faults that keep replicas behind while clients still reach them.
+    /// Generates faults that keep replicas behind while clients still reach them.
     fn draw_cuts(&mut self, plan: &Plan, random: &mut Random) {
         let layout = &plan.layout;
         if random.chance(0.4) {
@@ -157,7 +157,7 @@ impl Round {
         }
     }
 
-    /// Draws crashes at moments that random ones would hardly ever hit.
+    /// Generates crashes at moments that random ones would hardly ever hit.
     fn draw_aimed_crashes(&mut self, plan: &Plan, random: &mut Random) {
         for (at, part) in self.changes.clone() {
             let moves = [Part::Members, Part::Replicas, Part::Invitations].contains(&part);
@@ -191,7 +191,7 @@ impl Round {
         }
     }
 
-    /// Draws flipped bits. Mostly they are all on one node.
+    /// Generates flipped bits. Mostly they are all on one node.
     fn draw_rot(&mut self, plan: &Plan, random: &mut Random) {
         let usual = node(plan, random);
         for _ in 0..random.between(1, 3) {
@@ -211,7 +211,7 @@ impl Round {
         }
     }
 
-    /// Draws a fault of some seconds, which often hits all nodes at once.
+    /// Generates a fault of some seconds, which often hits all nodes at once.
     fn draw_brief(&mut self, plan: &Plan, part: Part, random: &mut Random) {
         let node = node(plan, random);
         let fault = match part {

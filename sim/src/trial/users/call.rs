@@ -14,7 +14,7 @@ pub(in crate::trial) struct Ended {
     pub(in crate::trial) op_id: OpId,
 }
 
-/// Sends an operation. `op_id` is zero if the library draws the id.
+/// Sends an operation. `op_id` is zero if the library generates the id.
 pub(in crate::trial) async fn call(
     client: &Client,
     key: &Key,

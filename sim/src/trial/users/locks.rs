@@ -48,13 +48,13 @@ impl Lockers {
     pub(in crate::trial) async fn work(self: Rc<Self>, number: usize, mut random: Random) {
         while self.journal.is_busy.get() {
             let patience = random.millis(0, 3_000);
-            // The future may be dropped with a request under way.
+            // The future may be dropped with a request in flight.
             let limit = random.weighted(&[(1, patience / 100), (4, LEASE * 10)]);
             if let Ok(Ok(lock)) = tokio::time::timeout(limit, self.acquire(number, patience)).await
             {
                 tokio::time::sleep(random.exponential(LEASE / 2).min(LEASE * 2)).await;
                 if let Some(lock) = Rc::into_inner(lock).filter(|_| random.chance(0.5)) {
-                    // If this fails, the lease ends.
+                    // If this fails, the lease expires.
                     let _ = lock.release().await;
                 }
             }
@@ -62,7 +62,7 @@ impl Lockers {
         }
     }
 
-    /// Takes the lock in the healthy cluster. Whatever faults have left behind ends with its lease.
+    /// Takes the lock in the healthy cluster. What faults have left expires with its lease.
     pub(in crate::trial) async fn audit(&self) {
         self.journal
             .insist("take the lock", async || self.acquire(0, LEASE * 5).await)

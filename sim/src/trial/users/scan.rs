@@ -30,7 +30,7 @@ impl User {
             let (from, invoked) = (pages.cursor().map(place), journal.stamp());
             let entries = match pages.next().await {
                 Ok(entries) => entries.unwrap_or_default(),
-                // It has passed over keys without a value, and goes on at its cursor.
+                // It has passed over keys without a value, and continues at its cursor.
                 Err(error)
                     if error.status() == Status::ReadTimeout
                         && pages.cursor().map(place) > from =>

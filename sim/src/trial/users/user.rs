@@ -23,7 +23,7 @@ use crate::trial::observer::check_withdrawn;
 use crate::trial::part::Part;
 use crate::trial::plan::keys::Usage;
 
-/// More keys than a session token has room for.
+/// More keys than a session token can hold.
 const CROWD: usize = 26;
 /// The time limit of an operation that has to succeed. After many losses, QUIC sends a megabyte to
 /// another continent at a slow pace.
@@ -120,8 +120,8 @@ impl User {
         }
     }
 
-    /// Leaves the session to another user, who may be in another region, and goes on with one that
-    /// was left, or with a new one. Sometimes it first overflows the token with other keys.
+    /// Leaves the session to another user, who may be in another region, and continues with one
+    /// that was left, or with a new one. Sometimes it first overflows the token with other keys.
     async fn swap_session(&mut self) {
         if self.random.chance(0.03) {
             let client = self.client_of(0);

@@ -28,9 +28,9 @@ pub(super) struct Faults {
 pub(super) struct Habits {
     /// Files cannot be preallocated.
     pub(super) refuses_allocation: bool,
-    /// Written bytes get room on the disk only with the next sync.
+    /// Written bytes get space on the disk only with the next sync.
     pub(super) delays_allocation: bool,
-    /// Overwriting needs new room before the old room is free.
+    /// Overwriting needs new space before the old space is free.
     pub(super) copies_on_write: bool,
     /// Maximum number of open files.
     pub(super) descriptors: Option<u64>,
@@ -66,14 +66,14 @@ impl MemoryDisk {
         self.lock().habits.refuses_allocation = is_refused;
     }
 
-    /// Sets whether writes are only promised room, as on some network file systems and thin
+    /// Sets whether writes are only promised space, as on some network file systems and thin
     /// volumes. A full disk then shows at the next sync.
     pub fn delay_allocation(&self, is_delayed: bool) {
         self.lock().habits.delays_allocation = is_delayed;
     }
 
     /// Sets whether nothing is written in place, as on btrfs and ZFS. A full disk then refuses even
-    /// writes to allocated room.
+    /// writes to allocated space.
     pub fn copy_on_write(&self, is_copied: bool) {
         self.lock().habits.copies_on_write = is_copied;
     }

@@ -68,8 +68,8 @@ impl MemoryFile {
     }
 
     /// Changes the file, and counts that as an operation. If the disk stops there, the change is
-    /// made and not synced. `has_room` tells whether the new part of the file has room on the disk,
-    /// or is only promised it.
+    /// made and not synced. `has_room` tells whether the new part of the file has space on the
+    /// disk, or is only promised it.
     fn change(&self, state: &mut State, change: Change, has_room: bool) -> io::Result<()> {
         let stopped = state.operate();
         if stopped.is_err() && !state.is_last_operation() {

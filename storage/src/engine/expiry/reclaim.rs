@@ -1,6 +1,6 @@
-//! Reclaiming: giving the room of expired values back while writes go on.
+//! Reclaiming: freeing the space of expired values while writes continue.
 //!
-//! Maintenance by itself frees a segment only after the log has left it and a flush has covered it.
+//! Maintenance alone frees a segment only after the log has left it and a flush has covered it.
 //! With few writes that can take hours, and the engine is never at [rest](Engine::rest).
 
 use crate::engine::Engine;
@@ -13,13 +13,13 @@ use crate::sync::atomic::Ordering;
 /// A segment is not collected before this many calls of [`Engine::reclaim`] after its first value
 /// has expired.
 const SPARED_ROUNDS: u64 = 2;
-/// The disk is short if it has less free room than this fraction (1 / 4) of the engine's files, or
+/// The disk is short if it has less free space than this fraction (1 / 4) of the engine's files, or
 /// than this many segments.
 const SHORT_PART: u64 = 4;
 const SHORT_SEGMENTS: u64 = 4;
 
 impl Engine {
-    /// Has maintenance give back the room of what has expired or was forgotten, if that is worth a
+    /// Has maintenance reclaim the space of what has expired or was forgotten, if that is worth a
     /// flush. Cheap.
     ///
     /// Call it every few seconds while [stubs](Self::store_stub) are stored, and twice more after

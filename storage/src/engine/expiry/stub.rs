@@ -15,7 +15,7 @@ impl Engine {
     /// [`Register::decide_stub`] allows that. Returns whether it did. It may wait for the disk.
     ///
     /// The key keeps its `stored_at` and what it contributes to the digest. Like a delete, this
-    /// goes on when the disk is full. [`reclaim`](Self::reclaim) gives the room back.
+    /// proceeds when the disk is full. [`reclaim`](Self::reclaim) frees the space.
     ///
     /// # Errors
     /// As for [`update`](Self::update).

@@ -27,15 +27,14 @@ pub(crate) struct Backlog {
     pub(crate) was_full: AtomicBool,
     /// The least length that each level has had since the engine was opened.
     pub(crate) shortest_levels: [AtomicU64; MAX_LEVELS],
-    /// How many bytes had been flushed when the tables were last at rest with few superseded
-    /// entries.
+    /// How many bytes had been flushed when the tables were last idle with few superseded entries.
     pub(crate) flushed_when_tidy: AtomicU64,
     /// New tables forget promises from before this time, in milliseconds.
     pub(crate) promises_before: AtomicU64,
     /// How often something had been discarded when the live bytes of segments were last counted
     /// anew.
     pub(crate) counted: AtomicU64,
-    /// How often the owner has asked to reclaim room, and whether maintenance has yet to do that.
+    /// How often the owner has asked to reclaim space, and whether maintenance has yet to do that.
     pub(crate) reclaims: AtomicU64,
     pub(crate) is_reclaim_due: AtomicBool,
     /// Bytes of small values that stubs have replaced since the last freeze.

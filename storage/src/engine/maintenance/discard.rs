@@ -22,7 +22,7 @@ use crate::log::segment::subtract;
 
 impl Engine {
     /// Gives up everything that the engine holds of these partitions and keyspaces, durably.
-    /// Maintenance gives their room back. A pair that was discarded before stays discarded.
+    /// Maintenance reclaims their space. A pair that was discarded before stays discarded.
     ///
     /// `whole` names the partitions of which the engine then holds nothing that counts. They are no
     /// longer [suspect](Self::suspect_partitions): a crash leaves either the old data and the

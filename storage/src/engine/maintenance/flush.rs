@@ -145,7 +145,7 @@ impl Engine {
         let captured = self.without_discarded(&moment.digests);
         let digests = match self.write_digests(&captured) {
             Ok(digests) => Some(digests),
-            // There is room once the old digests are gone.
+            // There is space once the old digests are gone.
             Err(WriteError::DiskFull) if self.has_lent_reserve() => None,
             Err(error) => return Err(error),
         };
@@ -235,7 +235,7 @@ impl Engine {
     }
 
     /// Adds the digests to a flush that was installed without them on a full disk. If there is no
-    /// room for them either, the next flush writes them, or the next opening makes them from the
+    /// space for them either, the next flush writes them, or the next opening makes them from the
     /// tables.
     fn add_digests(&self, digests: &Captured) -> Result<(), WriteError> {
         let id = match self.write_digests(digests) {

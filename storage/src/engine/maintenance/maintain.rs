@@ -18,7 +18,7 @@ impl Engine {
     ///
     /// # Errors
     /// The data are whole after any error. Unless the engine is poisoned now, the step may be tried
-    /// again. [`WriteError::DiskFull`] means that there is no room for new tables.
+    /// again. [`WriteError::DiskFull`] means that there is no space for new tables.
     pub fn maintain(&self, slice_bytes: u64) -> Result<bool, WriteError> {
         let maintenance = &mut *self.maintenance.lock().expect("maintenance does not panic");
         self.check_poison()?;
@@ -38,7 +38,7 @@ impl Engine {
             .map_err(|(file, source)| WriteError::Io { file, source });
         let more = match step.and_then(|more| removed.map(|()| more)) {
             Err(WriteError::DiskFull) if self.lend_reserve()? => {
-                // A flush comes first, and what was merged so far takes room.
+                // A flush comes first, and what was merged so far takes space.
                 let files = self.handoff.take().map(|it| it.compaction.job.files());
                 self.remove_tables(&files.unwrap_or_default());
                 Ok(true)
@@ -54,8 +54,8 @@ impl Engine {
     }
 
     /// Lets new tables forget promises from before this time, where a register no longer needs them
-    /// ([`Register::decide_purge`]). So a key that was once compared-and-set takes less room at
-    /// rest. Cheap.
+    /// ([`Register::decide_purge`]). So a key that was once compared-and-set takes less space when
+    /// idle. Cheap.
     pub fn forget_promises_before(&self, time: Millis) {
         let before = &self.backlog.promises_before;
         before.store(time.0, Ordering::Relaxed);
@@ -107,7 +107,7 @@ impl Engine {
         }
         self.reclaim_step(&mut maintenance.collection)?;
         // On a full disk, collected segments are removed before more is copied: the flush that
-        // removes them needs the same room.
+        // removes them needs the same space.
         let may_flush = self.is_disk_full() && !self.is_at_work(maintenance);
         if may_flush && self.waits_for_flush() {
             self.freeze_even_empty();

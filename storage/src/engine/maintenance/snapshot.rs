@@ -111,7 +111,7 @@ fn of_snapshot(mut manifest: Manifest) -> Manifest {
         // What was synced since the flush is not part of the snapshot, so it must not be missed.
         listing.synced_upto = listing.synced_upto.min(position);
         if !listing.is_before(position) {
-            // The engine goes on writing to this segment, after the snapshot's end.
+            // The engine keeps writing to this segment, after the snapshot's end.
             listing.end = position.saturating_sub(listing.base);
             listing.capacity = listing.end;
         }
@@ -125,7 +125,7 @@ mod tests {
     use crate::log::listing::Listing;
     use crate::place::SegmentId;
 
-    /// The writer may have gone on to a new segment between the flush and the look at the manifest.
+    /// The writer may have begun a new segment between the flush and the look at the manifest.
     #[test]
     fn a_snapshot_ends_where_its_tables_do() {
         let listing = Listing {

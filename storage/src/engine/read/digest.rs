@@ -26,8 +26,8 @@ impl Engine {
     }
 
     /// Returns the digest roots of the partitions from `first` to `last`, inclusive, that hold
-    /// something of a keyspace, and whether they are settled: no register has a pending, or a
-    /// promise while its ballot is zero (docs/protocol.md 1.9). They may be shown once
+    /// something of a keyspace, and whether they are settled: no register has a pending proposal,
+    /// or a promise while its ballot is zero (docs/protocol.md 1.9). They may be shown once
     /// [`durable_upto`](Self::durable_upto) has reached the position. Does no I/O.
     pub fn digest_roots(
         &self,

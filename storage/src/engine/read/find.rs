@@ -95,7 +95,7 @@ impl Engine {
             let has_room = shard.cache.has_room();
             shard.cache_entry(freezes, full.hash, full.bytes(), body);
             drop(shard);
-            // While the cache has room, it also takes the other entries of the block.
+            // While the cache has space, it also takes the other entries of the block.
             if let Some((table, block)) = to_cache.filter(|_| has_room) {
                 self.cache_block(&view, freezes, table, block);
             }

@@ -22,7 +22,7 @@ use crate::place::{Place, Position};
 /// In memory it keeps the memtable of that moment and those that were being flushed, which it
 /// shares with other pins. Until the next flush it also keeps a copy of each entry that was
 /// replaced since, which is never more than that memtable again. On the disk, files that were
-/// merged or collected since keep their room.
+/// merged or collected since keep their space.
 pub struct Pinned {
     pub(super) engine: Arc<Engine>,
     pub(super) pin: Arc<Pin>,

@@ -26,7 +26,7 @@ use crate::table::{Block, BlockCursor, Table};
 const SLOTS_AT_ONCE: u32 = 1024;
 /// Maximum memory of the entries of one call.
 const KEPT_BYTES: usize = 2 << 20;
-/// The [gaps](Gaps) of fewer partitions are not worth their room.
+/// The [gaps](Gaps) of fewer partitions are not worth their space.
 const LEAST_FOR_GAPS: usize = 16;
 
 /// The keys that a [sorted scan](Engine::scan_sorted) visits.

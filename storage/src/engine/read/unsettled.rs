@@ -1,4 +1,4 @@
-//! Finding the keys of a partition that have a pending.
+//! Finding the keys of a partition that have a pending proposal.
 
 use std::collections::BTreeSet;
 
@@ -14,7 +14,7 @@ use crate::key::{hash_key, prefix, split_key};
 use crate::place::Position;
 
 impl Engine {
-    /// The number of a partition's keys that have a pending. Does no I/O.
+    /// The number of a partition's keys that have a pending proposal. Does no I/O.
     ///
     /// In a directory of release 2bbb64f, promises without a ballot may count, too, until the
     /// partition has had no unsettled register once.
@@ -22,8 +22,8 @@ impl Engine {
         self.summary(keyspace, partition).pendings
     }
 
-    /// Visits up to `limit` keys that have a pending at one moment, each once, in no order. A mere
-    /// promise does not count.
+    /// Visits up to `limit` keys that have a pending proposal at one moment, each once, in no
+    /// order. A mere promise does not count.
     ///
     /// It reads the newest data first, and stops when it has found as many keys as
     /// [`pendings`](Self::pendings) says. It may wait for the disk.

@@ -1,4 +1,4 @@
-//! Allocating room ahead of the log, so that every admitted write fits on the disk.
+//! Allocating space ahead of the log, so that every admitted write fits on the disk.
 
 use std::io;
 use std::sync::Arc;
@@ -19,9 +19,9 @@ const ZERO_STEP: u64 = 1 << 20;
 const ZEROS_PAY_BELOW: u64 = 16 << 10;
 
 impl Engine {
-    /// Allocates the room that the options ask for, ahead of the log and for maintenance's reserve,
-    /// or as much as the disk has. Tells [`Backpressure`](crate::log::backpressure::Backpressure)
-    /// whether the disk is full.
+    /// Allocates the space that the options ask for, ahead of the log and for maintenance's
+    /// reserve, or as much as the disk has. Tells
+    /// [`Backpressure`](crate::log::backpressure::Backpressure) whether the disk is full.
     pub(crate) fn make_room(&self, writer: &mut Writer) -> Result<(), WriteError> {
         let is_at_rest = self.log.is_at_rest();
         if !is_at_rest {
@@ -67,7 +67,7 @@ impl Engine {
         }
     }
 
-    /// Gives the log's next segment all the room that writes need, so that none is refused if the
+    /// Gives the log's next segment all the space that writes need, so that none is refused if the
     /// log leaves its segment early.
     pub(crate) fn prepare_spare(&self) -> Result<(), WriteError> {
         let writer = &mut *self.lock_writer();
@@ -181,7 +181,7 @@ impl Engine {
         Ok(())
     }
 
-    /// Removes the file of a segment that a full disk had no room for. Returns the error to report.
+    /// Removes the file of a segment that did not fit on the disk. Returns the error to report.
     fn remove_incomplete(&self, segment: SegmentId, error: WriteError) -> WriteError {
         let WriteError::DiskFull = error else {
             return error;

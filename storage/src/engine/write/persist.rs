@@ -16,7 +16,7 @@ use crate::sync::MutexGuard;
 impl Engine {
     /// The writer thread's step. It writes everything that was appended in one go, syncs once, and
     /// raises [`durable_upto`](Self::durable_upto). Frames that are appended meanwhile wait for the
-    /// next step. It also allocates room ahead of the log.
+    /// next step. It also allocates space ahead of the log.
     ///
     /// Returns `true` if it wrote a batch. Call it again then, after
     /// [`write_pause`](Self::write_pause), because the waker stays silent until it returns `false`.
@@ -34,8 +34,8 @@ impl Engine {
             let is_pending = batch.is_some();
             if let Some((batch, first)) = batch {
                 if self.backpressure.has_rested_limit() {
-                    // After a rest there is little room, and other threads append while this batch
-                    // is written.
+                    // After an idle period there is little space, and other threads append while
+                    // this batch is written.
                     self.make_room(&mut writer)?;
                 }
                 if !self.write_batch(&mut writer, batch, first)? {
@@ -141,11 +141,11 @@ impl Engine {
     }
 
     /// Writes the runs of a batch, from number `first` on, and syncs them. Returns `false` if the
-    /// disk has no room for it now.
+    /// disk has no space for it now.
     ///
-    /// The room was allocated, but a file system that copies on write needs more. Nothing
+    /// The space was allocated, but a file system that copies on write needs more. Nothing
     /// incomplete was synced, and the same bytes are written to the same place again once there is
-    /// room.
+    /// space.
     fn write_batch(
         &self,
         writer: &mut Writer,

@@ -1,19 +1,18 @@
-//! Keeping a reserve for maintenance, and lending it, so that the engine can free room on a full
+//! Keeping a reserve for maintenance, and lending it, so that the engine can free space on a full
 //! disk.
 //!
 //! The [`Reserve`] is as long as a flush of everything in memory may write, with the digests, plus
-//! one piece of a compaction
-//! (`maintenance/compaction/incremental.rs`). If maintenance finds
-//! the disk full, it gets this room and tries again. When that piece of work has ended,
-//! successfully or not, the file is allocated anew. Until that succeeds, the disk counts as full
-//! for all writes that are not exempt.
+//! one piece of a compaction (`maintenance/compaction/incremental.rs`). If maintenance finds the
+//! disk full, it gets this space and tries again. When that piece of work has ended, successfully
+//! or not, the file is allocated anew. Until that succeeds, the disk counts as full for all writes
+//! that are not exempt.
 //!
-//! At rest little is in memory, and the file is short. It covers what is in memory, what may be
-//! written before the writer thread makes more room, deletes that fill half of the log's own
-//! reserve, and one piece of a compaction. It does not cover the digests then: they take the room
+//! When idle, little is in memory, and the file is short. It covers what is in memory, what may be
+//! written before the writer thread allocates more space, deletes that fill half of the log's own
+//! reserve, and one piece of a compaction. It does not cover the digests then: they take the space
 //! of the old ones, which a flush on a full disk removes first.
 //!
-//! A tombstone takes room before it frees any. That of a value in a table frees it only when
+//! A tombstone takes space before it frees any. That of a value in a table frees it only when
 //! compactions have brought the two together, and that of an absent key never does. So while the
 //! reserve is short, the first kind waits for maintenance, and the second is refused.
 
@@ -30,9 +29,9 @@ impl Engine {
     pub(crate) fn keep_reserve(&self, reserve: &mut Reserve) -> Result<bool, WriteError> {
         let step = self.options.allocation_step();
         let is_at_rest = self.log.is_at_rest();
-        // At rest the file is kept tight, because an idle node should take little room.
+        // When idle, the file is kept tight, because an idle node should take little space.
         let grain = if is_at_rest { step / 16 } else { step };
-        // A new segment and the manifest need room in any case: no old segment is removed without
+        // A new segment and the manifest need space in any case: no old segment is removed without
         // them.
         let piece = self.backlog.piece_bytes.load(Ordering::Relaxed);
         let piece = piece.max(step + grain);
@@ -79,7 +78,7 @@ impl Engine {
         !frees_segment && (is_at_work || values.next().is_none())
     }
 
-    /// Whether there is room that can be lent to maintenance.
+    /// Whether there is space that can be lent to maintenance.
     pub(crate) fn has_reserve(&self) -> bool {
         self.lock_writer().reserve.has_room()
     }
@@ -89,8 +88,8 @@ impl Engine {
         self.lock_writer().reserve.is_lent
     }
 
-    /// Gives maintenance the reserve, because it found the disk full. Returns whether that made
-    /// room.
+    /// Gives maintenance the reserve, because it found the disk full. Returns whether that freed
+    /// space.
     pub(crate) fn lend_reserve(&self) -> Result<bool, WriteError> {
         let is_lent = self
             .lock_writer()
@@ -104,7 +103,7 @@ impl Engine {
     }
 
     /// Takes the reserve back after a piece of maintenance, if it was lent. On a full disk that
-    /// piece may have made room, and so may other programs.
+    /// piece may have freed space, and so may other programs.
     pub(crate) fn end_lending(&self) -> Result<(), WriteError> {
         if !self.is_disk_full() || self.is_poisoned() {
             return Ok(());
@@ -115,7 +114,7 @@ impl Engine {
             .map_err(|error| self.poisoned_with(error))?;
         let has_deferred = writer.deferred.is_some();
         drop(writer);
-        // Once there is room, the log comes first. If no thread is there to write it, this one
+        // Once there is space, the log comes first. If no thread is there to write it, this one
         // does.
         if has_deferred && !self.log.call_writer() {
             while self.write_pending()? {}

@@ -15,13 +15,13 @@ const TABLES_PER_WASTE: u64 = 64;
 impl Engine {
     /// Tells the engine that nothing was written for some seconds.
     ///
-    /// If the log wastes much room, or keys were forgotten, the log continues in a new segment and
-    /// the memtable is frozen. The old segments go with the flush that
-    /// [`maintain`](Self::maintain) then does. Until something is written again, less room is kept
-    /// ahead of the log, and less garbage and fewer superseded entries are tolerated.
+    /// If the log wastes much space, or keys were forgotten, the log continues in a new segment and
+    /// the memtable is frozen. The old segments go with the flush that [`maintain`](Self::maintain)
+    /// then does. Until something is written again, less space is kept ahead of the log, and less
+    /// garbage and fewer superseded entries are tolerated.
     ///
     /// Returns `true` if there is maintenance to do now. Call this again afterwards. While a write
-    /// is pending, the engine is not at rest, and `false` does not mean that all space is free.
+    /// is pending, the engine is not idle, and `false` does not mean that all space is free.
     ///
     /// # Errors
     /// As for [`write_pending`](Self::write_pending). After [`WriteError::DiskFull`] nothing has
@@ -88,7 +88,7 @@ impl Engine {
         dead.sum::<u64>() + self.backlog.expired_inline.load(Ordering::Relaxed)
     }
 
-    /// The room of a spare segment that is not needed at rest.
+    /// The space of a spare segment that is not needed when idle.
     fn wasted_by_spare(&self) -> u64 {
         if self.log.has_spare() {
             self.log
@@ -126,7 +126,7 @@ impl Engine {
         Ok(true)
     }
 
-    /// Gives back the room ahead of the log that is not needed at rest.
+    /// Releases the space ahead of the log that is not needed when idle.
     fn give_room_back(&self) -> Result<(), WriteError> {
         let mut writer = self.lock_writer();
         let room = self.options.room_at_rest();

@@ -68,7 +68,7 @@ impl Engine {
         let staged = self.append_staged(&mut guard, records);
         match &staged {
             Err(WriteError::DiskFull) => {
-                // Incomplete frames must not take room that a flush needs.
+                // Incomplete frames must not take space that a flush needs.
                 if let Some(stage) = &mut *guard {
                     self.cut_written(stage.hold.segment());
                     stage.end = stage.hold.segment().written();

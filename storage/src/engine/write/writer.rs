@@ -31,7 +31,7 @@ pub(crate) struct Writer {
     /// The position at which the next segment of the log begins.
     pub(crate) next_base: u64,
     pub(crate) reserve: Reserve,
-    /// A batch that the disk had no room for, and the number of its first run that is not in its
+    /// A batch that the disk had no space for, and the number of its first run that is not in its
     /// file.
     pub(crate) deferred: Option<(Arc<Vec<Run>>, usize)>,
     /// Segments that the log has left, and where they end. They are cut there once the manifest
@@ -73,7 +73,7 @@ impl Writer {
         }
     }
 
-    /// Gives back the unused room of the segments that the log has left. The manifest must say by
+    /// Releases the unused space of the segments that the log has left. The manifest must say by
     /// now what [`note`](Self::note) adds.
     pub(crate) fn cut_left(&mut self) -> Result<(), WriteError> {
         for (left, end) in self.left.drain(..) {

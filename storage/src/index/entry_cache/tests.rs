@@ -61,7 +61,7 @@ fn without_room_nothing_is_cached() {
     assert!(look(&mut cache, b"a").is_none());
 }
 
-/// The index takes room from the chunks as it grows.
+/// The index takes space from the chunks as it grows.
 #[test]
 fn the_memory_is_used_and_never_exceeded() {
     let mut cache = EntryCache::new(256 << 10);

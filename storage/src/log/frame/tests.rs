@@ -103,7 +103,7 @@ prop_assert!(frame.record.is_none() && frame.body().bytes.is_empty())
         let bit = bit.index(item.len() * 8);
         item[bit / 8] ^= 1 << (bit % 8);
         let bad = check(&item, SEGMENT, 4096).expect_err("damaged");
-        // Behind the head, and in the checksum of the whole, damage leaves it known whose the frame
+        // After the head, and in the checksum of the whole, damage leaves it known whose the frame
         // was.
         prop_assert_eq!(bad.head.map(|h| h.partition), (!(32..192).contains(&bit)).then_some(PartitionId(513)));
     }

@@ -174,7 +174,7 @@ impl World {
         }
     }
 
-    /// Makes everything durable, on a disk that has room again.
+    /// Makes everything durable, on a disk that has space again.
     fn settle(&mut self) {
         self.disk.set_capacity(None);
         for _ in 0..2 {
@@ -323,7 +323,7 @@ impl World {
     }
 }
 
-/// File systems differ in when they allocate room for writes.
+/// File systems differ in when they allocate space for writes.
 fn choose_habits(disk: &MemoryDisk, random: &mut Random) {
     disk.refuse_allocation(random.below(2) == 0);
     disk.delay_allocation(random.below(2) == 0);

@@ -36,7 +36,7 @@ pub(crate) struct World {
     pub(crate) refused_upkeep: u64,
     /// Records that were staged.
     pub(crate) staged: u64,
-    /// How often the engine had room to give back at rest.
+    /// How often the engine had space to release when idle.
     pub(crate) rested: u64,
     /// Number of operations when the snapshot was asked for that is not made yet.
     asked: Option<usize>,
@@ -51,8 +51,8 @@ pub(crate) struct World {
 impl World {
     pub(crate) fn new(seed: u64, options: Options, label: String) -> Self {
         let (disk, random) = (MemoryDisk::new(), Random(seed));
-        // Every other file system cannot preallocate, and every other pair allocates room only with
-        // a sync.
+        // Every other file system cannot preallocate, and every other pair allocates space only
+        // with a sync.
         disk.refuse_allocation(seed & 1 > 0);
         disk.delay_allocation(seed & 2 > 0);
         disk.copy_on_write(seed & 4 > 0);
@@ -317,7 +317,7 @@ impl World {
                 }
                 Ok(false) if engine.wants_compaction() => {}
                 Ok(false) => break,
-                // The engine recovers by itself from all failures that do not concern the manifest.
+                // The engine recovers automatically from all failures outside the manifest.
                 Err(_) if !engine.is_poisoned() && !self.disk.is_stopped() => {
                     self.refused_upkeep += 1
                 }

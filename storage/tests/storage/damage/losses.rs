@@ -222,7 +222,7 @@ fn a_directory_opens_around_a_file_that_cannot_be_opened() {
 }
 
 /// A node is killed on a full disk. What it allocates ahead when it is opened must not take the
-/// room that its manifest needs.
+/// space that its manifest needs.
 #[test]
 fn more_room_never_keeps_a_directory_from_opening() {
     let disk = MemoryDisk::new();
@@ -233,7 +233,7 @@ fn more_room_never_keeps_a_directory_from_opening() {
         store(&engine, key(1, &n.to_be_bytes()), &record(1, [7; 300])).expect("stores");
         flush(&engine);
     }
-    // Deletes use up the room ahead of the log.
+    // Deletes use up the space ahead of the log.
     disk.set_capacity(Some(disk.used()));
     for n in 0.. {
         if store(&engine, key(1, &[n as u8]), &tombstone(n + 2)).is_err() {
@@ -243,7 +243,7 @@ fn more_room_never_keeps_a_directory_from_opening() {
     }
     drop(engine);
     disk.kill();
-    // Other programs have taken the room of the reserve.
+    // Other programs have taken the space of the reserve.
     disk.take("RESERVE");
     let opens = |free: u64| {
         let copy = copy_of(&disk);
@@ -383,7 +383,7 @@ fn rot_in_what_the_memtable_replaced_makes_no_partition_suspect() {
     assert!(suspects.is_empty(), "{suspects:?}");
 }
 
-/// Somebody starts a node on a full disk again and again. No attempt takes the room that the next
+/// Somebody starts a node on a full disk again and again. No attempt takes the space that the next
 /// one needs.
 #[test]
 fn an_opening_that_fails_on_a_full_disk_leaves_nothing() {

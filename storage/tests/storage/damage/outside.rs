@@ -144,7 +144,7 @@ fn a_check_passes_at_every_moment_of_an_engine() {
         if life % 2 == 0 {
             flush(&engine);
             maintain(&engine);
-            // At rest the log leaves its segment, and frees the room ahead.
+            // When idle, the log leaves its segment, and frees the space ahead.
             while engine.rest().expect("rests") {
                 maintain(&engine);
             }

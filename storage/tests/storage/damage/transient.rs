@@ -1,4 +1,4 @@
-//! Faults that pass leave nothing behind, and those that last cost no more than they destroy.
+//! Transient faults leave nothing behind, and permanent ones cost no more than they destroy.
 
 use std::sync::Arc;
 

@@ -96,8 +96,8 @@ impl DiskFile for FillsFile {
     }
 }
 
-/// A batch spans two segments, and the disk has room only for its first part. A crash after there
-/// is room again causes no damage.
+/// A batch spans two segments, and the disk has space only for its first part. A crash after there
+/// is space again causes no damage.
 #[test]
 fn a_batch_across_two_segments_survives_a_full_disk() {
     let mut split = 0;
@@ -131,7 +131,7 @@ fn a_batch_across_two_segments_survives_a_full_disk() {
         }
         let flushed_unwritten =
             engine.stats().flushes > flushes && engine.durable_upto() < engine.end();
-        // Another program frees some room.
+        // Another program frees some space.
         left.store(u64::MAX, Ordering::Relaxed);
         maintain(&engine);
         flush(&engine);
@@ -341,7 +341,7 @@ fn a_lost_file_is_not_reported_for_ever() {
 }
 
 /// A copy-on-write disk, such as btrfs, is full for a moment while the log enters a new segment.
-/// Then it has room again, and loses power during the next flush.
+/// Then it has space again, and loses power during the next flush.
 #[test]
 fn a_disk_that_was_full_where_a_segment_began_loses_nothing() {
     let (mut runs, mut lost, mut damaged) = (0, 0, 0);

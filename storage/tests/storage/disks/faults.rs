@@ -123,7 +123,7 @@ fn a_failed_link_is_no_snapshot() {
     check_harmless("link", MemoryDisk::fail_link);
 }
 
-/// From some operation on, the disk is full for everything that needs room. Later it has room
+/// From some operation on, the disk is full for everything that needs space. Later it has space
 /// again.
 #[test]
 fn a_disk_that_fills_up_at_any_operation_fails_nothing() {
@@ -260,7 +260,7 @@ fn promises_deletes_and_reads_continue_on_a_full_disk() {
     assert!(recovery.suspects.contains(PartitionId(3)));
 }
 
-/// Upkeep tries again what it could not do for lack of room.
+/// Upkeep tries again what it could not do for lack of space.
 fn tend(engine: &Engine) {
     flush(engine);
     loop {
@@ -273,7 +273,7 @@ fn tend(engine: &Engine) {
     flush(engine);
 }
 
-/// Deletes and forgets keys in this many partitions. Then upkeep has room.
+/// Deletes and forgets keys in this many partitions. Then upkeep has space.
 fn delete_all(engine: &Engine, partitions: u64, count: u64, at: u64) {
     for n in 0..count {
         let name = n.to_be_bytes();
@@ -298,7 +298,7 @@ fn delete_all(engine: &Engine, partitions: u64, count: u64, at: u64) {
 }
 
 /// Fills a disk of this size with values of this length, deletes all of them, and lets upkeep win
-/// the room back. Then writes work as at first.
+/// the space back. Then writes work as at first.
 fn check_won_back(capacity: u64, value_len: usize) {
     let disk = MemoryDisk::new();
     disk.set_capacity(Some(capacity));
@@ -362,8 +362,8 @@ fn deletes_free_a_full_disk() {
     }
 }
 
-/// Other programs fill the disk while the engine is at rest and keeps little room. Writes are
-/// refused then before there is more than can be flushed.
+/// Other programs fill the disk while the engine is idle and keeps little space. Writes are refused
+/// then before there is more than can be flushed.
 #[test]
 fn deletes_free_a_disk_that_filled_up_at_rest() {
     let small = Options {
@@ -378,8 +378,8 @@ fn deletes_free_a_disk_that_filled_up_at_rest() {
         table_bytes: 1 << 20,
         ..SMALL
     };
-    // The digests of many partitions take more room than there is beside the old ones. Large values
-    // fill the log, and hardly the memtable.
+    // The digests of many partitions take more space than there is beside the old ones. Large
+    // values fill the log, and hardly the memtable.
     let cases = [
         (small, 1, 1000, 90, false),
         (small, 200, 1000, 90, false),
@@ -448,7 +448,7 @@ fn deletes_free_a_disk_that_filled_up_at_rest() {
     }
 }
 
-/// Other programs make room on a full disk while nothing is written. The next write is not refused
+/// Other programs free space on a full disk while nothing is written. The next write is not refused
 /// because of the past.
 #[test]
 fn upkeep_notices_that_a_disk_has_room_again() {

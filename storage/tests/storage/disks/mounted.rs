@@ -26,7 +26,7 @@ const OPTIONS: Options = Options {
     ..SMALL
 };
 
-/// The room that the engine has. A larger disk is filled up to this.
+/// The space that the engine has. A larger disk is filled up to this.
 const ROOM: u64 = 6 << 20;
 
 /// A file system that is mounted until it is dropped.
@@ -89,7 +89,7 @@ fn contents(n: u64) -> Vec<u8> {
     vec![n as u8; if n.is_multiple_of(10) { 3000 } else { 60 }]
 }
 
-/// Writes what is pending, and does all upkeep for which there is room.
+/// Writes what is pending, and does all upkeep for which there is space.
 fn tend(engine: &Engine) {
     while engine.write_pending().expect("a full disk is no failure") {}
     loop {
@@ -162,7 +162,7 @@ fn check_in(dir: &Path) {
     drop(open());
     let engine = open();
     check_values(&engine, first);
-    // Opening has freed the room that was allocated ahead.
+    // Opening has freed the space that was allocated ahead.
     let first = fill(&engine, first);
     fs::File::options()
         .write(true)

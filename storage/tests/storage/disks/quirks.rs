@@ -31,7 +31,7 @@ fn nothing_is_lost_where_files_cannot_be_preallocated() {
     }
 }
 
-/// A short write, or a sync that finds no room, is no failure of the disk, as long as nothing
+/// A short write, or a sync that finds no space, is no failure of the disk, as long as nothing
 /// depends on it.
 #[test]
 fn a_disk_that_fills_up_in_the_middle_of_a_write_goes_on_once_there_is_room() {
@@ -74,7 +74,7 @@ fn a_disk_that_fills_up_in_the_middle_of_a_write_goes_on_once_there_is_room() {
     }
 }
 
-/// There is room again, and the owner first says that nothing was written for a while, as a node
+/// There is space again, and the owner first says that nothing was written for a while, as a node
 /// does every two seconds.
 #[test]
 fn an_engine_at_rest_writes_a_refused_batch_once_there_is_room() {
@@ -105,7 +105,7 @@ fn an_engine_at_rest_writes_a_refused_batch_once_there_is_room() {
     assert!(engine.durable_upto() >= position && !engine.is_disk_full());
 }
 
-/// If nothing is written in place, allocated room guarantees nothing.
+/// If nothing is written in place, allocated space guarantees nothing.
 #[test]
 fn a_batch_that_a_full_disk_refuses_waits_for_room() {
     let disk = MemoryDisk::new();

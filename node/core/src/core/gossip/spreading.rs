@@ -208,7 +208,7 @@ impl Gossip {
 
     /// Stores a topology that is newer than this node's, or completes it.
     fn accept(&mut self, from: NodeId, whole: Extended, out: &mut dyn Outbox) {
-        // This node does not know yet which programs the cluster has locked out. Another new member
+        // This node does not know yet which binaries the cluster has locked out. Another new member
         // may run one, and drop the extension.
         let is_whole = self.topologies.is_whole();
         if !is_whole && whole.topology.newcomers.contains_key(&from) {

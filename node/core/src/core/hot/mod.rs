@@ -1,6 +1,6 @@
 //! [`HotKeys`]: finds the keys and partitions for which a node answers the most operations.
 //!
-//! Each keyspace is counted exactly, and sampled by itself, so a busy one hides no key of a quiet
+//! Each keyspace is counted exactly, and sampled separately, so a busy one hides no key of a quiet
 //! one. The samples go into a [`Summary`] of keys and one of partitions. An operation that is no
 //! sample costs a lookup among the keyspaces and a few additions. Nothing here has an effect on any
 //! operation.
@@ -49,7 +49,7 @@ pub(crate) struct HotKeys {
     window: u64,
     present: BTreeMap<KeyspaceId, Counted>,
     before: BTreeMap<KeyspaceId, Counted>,
-    /// Draws the gaps between samples. Even gaps could miss a key that comes in a rhythm.
+    /// Picks the gaps between samples. Even gaps could miss a key that comes in a rhythm.
     gaps: SplitMix,
 }
 
@@ -155,7 +155,7 @@ impl HotKeys {
     }
 
     /// Begins to count a keyspace, at the expense of the others' entries. Returns `false` if there
-    /// is no room, because keyspaces were dropped and created within this window.
+    /// is no free id, because keyspaces were dropped and created within this window.
     #[cold]
     fn enter(&mut self, keyspace: KeyspaceId) -> bool {
         if self.present.len() >= MAX_KEYSPACES {

@@ -188,7 +188,7 @@ impl Machines {
         }
     }
 
-    /// Goes on under a new placement.
+    /// Resumes under a new placement.
     pub(super) fn handle_placement(&mut self, cx: &mut Context<'_>) {
         self.coordinator.handle_placement(cx);
         self.drain_outcomes(cx);
@@ -231,7 +231,7 @@ impl Machines {
         }
     }
 
-    /// Goes on after the log was synced, or could not be.
+    /// Resumes after the log was synced, or could not be.
     pub(super) fn handle_synced(&mut self, is_synced: bool, cx: &mut Context<'_>) {
         self.with_jobs(cx, |jobs, cx| {
             let copied = jobs.transfers.handle_synced(is_synced, cx);

@@ -62,7 +62,7 @@ pub struct NodeConfig {
     pub node: NodeId,
     /// Id of its data directory.
     pub data: DataId,
-    /// The version that a program needs to open the directory.
+    /// The version that a binary needs to open the directory.
     pub format: Version,
     /// The life that begins.
     pub life: Life,
@@ -91,9 +91,9 @@ pub struct NodeConfig {
 /// threads wait for the disk.
 pub struct Node {
     id: NodeId,
-    /// The version that a program needs to open the data directory.
+    /// The version that a binary needs to open the data directory.
     format: Version,
-    /// The newest version that its program knows.
+    /// The newest version that its binary knows.
     newest: Version,
     life: Life,
     times: Times,
@@ -255,7 +255,7 @@ impl Node {
         &self.counters
     }
 
-    /// The cluster's time, as this node knows it. Clients draw the ids of their operations from it.
+    /// The cluster's time, as this node knows it. Clients generate operation ids from it.
     pub fn time(&self, now: Now) -> Millis {
         self.gossip.timekeeper.time(now)
     }
@@ -344,8 +344,8 @@ impl Node {
     /// Returns the new end of the hybrid clock's reserve if it has to be stored now.
     fn next_reserve(&mut self, wall: Millis) -> Option<Millis> {
         if !self.clock.is_confirmed() {
-            // A reserve that came from a clock hours ahead would stop the node from drawing stamps
-            // for hours after its next start.
+            // A reserve that came from a clock hours ahead would stop the node from generating
+            // stamps for hours after its next start.
             return None;
         }
         let until = self.clock.wants_reserve(wall)?;
@@ -517,7 +517,7 @@ impl Node {
         }
     }
 
-    /// Goes on under a new placement.
+    /// Resumes under a new placement.
     fn move_in(&mut self, now: Now, judging: Now, out: &mut dyn Outbox) {
         Mark::TopologyAdopted.meet();
         self.replica.hold(self.gossip.holdings().clone());

@@ -370,7 +370,7 @@ impl Node {
         );
     }
 
-    /// Sends the replies for which the log is durable far enough now.
+    /// Sends the replies for which the log is now durable.
     pub(super) fn release(&mut self, now: Now, out: &mut dyn Outbox) {
         while let Some((answered, since)) = self.replica.release() {
             self.tracer
@@ -379,7 +379,7 @@ impl Node {
         }
     }
 
-    /// Goes on with what waited for a read.
+    /// Resumes what waited for a read.
     pub(super) fn read_done(&mut self, now: Now, done: ReadDone, out: &mut dyn Outbox) {
         if let Some((asker, since)) = done.waiter() {
             self.tracer.waited(asker, SpanKind::Disk, since, now.tick);

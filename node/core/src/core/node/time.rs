@@ -66,7 +66,7 @@ impl Node {
     }
 
     /// Restarts the hybrid clock if it has followed stamps by a wrong time that no majority
-    /// confirmed. They would otherwise raise the durable mark. All that it has drawn is below that.
+    /// confirmed. They would otherwise raise the durable mark. Its own stamps are all below that.
     fn forget_wrong_stamps(&mut self, now: Now) {
         let (times, mark) = (self.times, self.clock.reserve());
         let limit = (self.time(now) + times.max_clock_skew).max(mark.max(self.reserve_asked));

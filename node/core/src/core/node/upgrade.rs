@@ -9,7 +9,7 @@ use crate::core::reply_to::ReplyTo;
 use crate::core::topology::Waiter;
 
 impl Node {
-    /// Lets the node pass for a program that knows only versions up to this one.
+    /// Lets the node pass for a binary that knows only versions up to this one.
     pub(crate) fn limit_version(&mut self, newest: Version) {
         self.newest = newest;
     }

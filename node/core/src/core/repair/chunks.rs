@@ -32,7 +32,7 @@ const NEAR_FETCHES: usize = 4;
 const TIMEOUT: Duration = Duration::from_secs(10);
 /// How many round trips more a replica in another region has. The connection may start slowly.
 const TIMEOUT_TRIPS: u32 = 32;
-/// The pause before the region is asked again for a chunk that is on its way there.
+/// The backoff before the region is asked again for a chunk that is on its way there.
 const PAUSE: Duration = Duration::from_millis(100);
 /// How long each earlier replica of the region has to get a chunk, beside [`TIMEOUT_TRIPS`].
 const NEIGHBOUR_TIMEOUT: Duration = Duration::from_secs(2);
@@ -88,7 +88,7 @@ impl ChunkFetcher {
     }
 
     /// Begins to fetch the next chunk that this node's replica lacks. Returns `false` if there is
-    /// none, or no room. A chunk that no replica sends is forgotten, until the audit or its
+    /// none, or no capacity. A chunk that no replica sends is forgotten, until the audit or its
     /// manifest asks for it again.
     pub(crate) fn fetch_next(&mut self, cx: &mut JobContext<'_, '_>) -> bool {
         let distances = self.fetches.values().filter_map(|fetch| fetch.distance);

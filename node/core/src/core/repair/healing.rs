@@ -26,7 +26,7 @@ const AMPLE_BYTES: u64 = 4 << 30;
 pub(crate) struct Healing {
     me: NodeId,
     /// The damaged partitions, and the epoch in which the node noticed that. What it holds since a
-    /// later one is sound.
+    /// later one is healthy.
     damaged: BTreeMap<PartitionId, Epoch>,
     /// What the engine is told to give up at this moment.
     discarding: Option<Discarding>,
@@ -254,8 +254,8 @@ impl Healing {
     /// Returns the partitions that the engine need not suspect any more.
     ///
     /// The engine suspects a partition in all keyspaces. If only some of them have begun anew, the
-    /// others are first marked as damaged in the holdings. So each keyspace heals by itself. Only
-    /// a salvage removes that mark, so it waits until checks have confirmed the damage.
+    /// others are first marked as damaged in the holdings. So each keyspace heals independently.
+    /// Only a salvage removes that mark, so it waits until checks have confirmed the damage.
     fn end_suspicions(&mut self, gossip: &mut Gossip, replica: &mut Replica) -> Vec<PartitionId> {
         let holdings = gossip.holdings().clone();
         let (mut whole, mut mixed, mut unconfirmed) = (Vec::new(), Vec::new(), Vec::new());

@@ -4,7 +4,7 @@ use dunlin_protocol::{KeyspaceId, NodeId, PartitionId};
 
 use crate::core::context::Context;
 
-/// The live replicas of a partition in this node's region, before and behind this node in the order
+/// The live replicas of a partition in this node's region, before and after this node in the order
 /// of the placement. The first one gets from other regions what the region lacks.
 #[derive(Default)]
 pub(super) struct Neighbours {

@@ -487,8 +487,8 @@ impl Timekeeper {
     }
 
     /// Returns the cluster's time: the median of the clocks that agree with this node's. A single
-    /// fast clock then neither ends values early nor draws stamps that other nodes have to wait
-    /// for.
+    /// fast clock then neither expires values early nor generates stamps that other nodes have to
+    /// wait for.
     ///
     /// While the clock is not confirmed, this is the last confirmed time. The monotonic clock
     /// advances both, because the wall clock may have stepped since the last reading.

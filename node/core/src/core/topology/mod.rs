@@ -253,7 +253,7 @@ impl Reconfigurer {
         self.decided.take()
     }
 
-    /// Begins the next change, if none is under way. First reads the present topology.
+    /// Begins the next change, if none is in progress. First reads the present topology.
     fn next_change(&mut self, cx: &mut JobContext<'_, '_>) {
         if !matches!(self.step, Step::Idle) || self.wanted.is_empty() {
             return;
@@ -265,7 +265,7 @@ impl Reconfigurer {
         self.operate_on_topology(op_id, Action::Read { value: true }, cx);
     }
 
-    /// Goes on with the changes that wait, under a new topology.
+    /// Continues with the changes that wait, under a new topology.
     pub(crate) fn handle_epoch(&mut self, cx: &mut JobContext<'_, '_>) {
         if matches!(self.step, Step::Learning) {
             self.step = Step::Idle;
@@ -274,7 +274,7 @@ impl Reconfigurer {
         self.next_change(cx);
     }
 
-    /// Draws the id of an operation on the topology. Without a clock, the first change fails.
+    /// Generates the id of an operation on the topology. Without a clock, the first change fails.
     fn draw_for_topology(&mut self, cx: &mut JobContext<'_, '_>) -> Option<OpId> {
         let wall = cx.now.wall;
         let drawn = cx.clock.draw(wall);
@@ -500,7 +500,7 @@ impl Reconfigurer {
         self.operate_on_topology(op_id, action, cx);
     }
 
-    /// Answers whoever wanted the first change, and goes on with the next one.
+    /// Answers whoever wanted the first change, and continues with the next one.
     fn end_change(&mut self, outcome: Outcome, cx: &mut JobContext<'_, '_>) {
         if let Some(wanted) = self.wanted.pop_front() {
             match wanted.task.takes_name().zip(wanted.to) {

@@ -1,4 +1,4 @@
-//! Goes on after members were lost for good, and a majority with them (docs/protocol.md 2.5).
+//! Continues after members were lost for good, and a majority with them (docs/protocol.md 2.5).
 
 use std::time::Duration;
 

@@ -73,7 +73,7 @@ impl Reconfigurer {
         self.advance_drops(cx);
     }
 
-    /// Renews damaged replicas, and does without members that are gone, where the others are sound.
+    /// Renews damaged replicas, and does without members that are gone, if the rest is healthy.
     fn rely_on_sound_replicas(&mut self, cx: &mut JobContext<'_, '_>) {
         // Members of version 1 may report their damage only to the keeper whose turn it is.
         if Duration::from_millis(cx.now.wall.0 % TURN.as_millis() as u64) < REPORTED_WITHIN {

@@ -12,7 +12,7 @@ use crate::core::peers::Peers;
 
 /// A member that is alive repeats the report of its damage several times within this.
 pub(super) const REPORTED_WITHIN: Duration = Duration::from_secs(3);
-/// How long a member that leaves has to be down before partitions go on without it.
+/// How long a member that leaves has to be down before partitions continue without it.
 const GONE_AFTER: Duration = Duration::from_secs(10);
 
 /// An assignment, and a partition of it.
@@ -42,7 +42,7 @@ pub(crate) enum Prospect {
     Heals,
     /// It heals once these members are alive.
     Waits(BTreeSet<NodeId>),
-    /// Too few sound replicas are left. Only an operator can give up what may be lost.
+    /// Too few healthy replicas are left. Only an operator can give up what may be lost.
     Stuck,
 }
 
@@ -157,7 +157,7 @@ impl Soundness {
     }
 
     /// The damaged replicas that may forget what they hold, by member: all others have been alive
-    /// for long enough to report damage, and the sound ones have all that a quorum confirmed.
+    /// for long enough to report damage, and the healthy ones have all that a quorum confirmed.
     pub(super) fn renewable(
         &self,
         topology: &Topology,
@@ -177,7 +177,7 @@ impl Soundness {
         renewable
     }
 
-    /// Whether the keepers that are alive and sound are no quorum.
+    /// Whether the keepers that are alive and healthy are no quorum.
     pub(super) fn lacks_keepers(&self, topology: &Topology, peers: &Peers) -> bool {
         let keepers = &topology.keepers;
         let moving = Moving {

@@ -1,8 +1,9 @@
 //! The spans of requests that a coordinator sends, and of the rounds that they form.
 //!
 //! A round is the calls of one kind that an operation or a proposer makes in a row. It ends when
-//! its owner goes on, or else with its last call. A call ends with its reply, even if nobody waits
-//! for that any more: the replica that a quorum did without is the one that an operator looks for.
+//! its owner continues, or else with its last call. A call ends with its reply, even if nobody
+//! awaits that any more: the replica that a quorum did without is the one that an operator looks
+//! for.
 
 use dunlin_protocol::message::{PeerReplyBody, PeerRequest};
 use dunlin_protocol::{NodeId, Tick, TraceParent};
@@ -158,8 +159,8 @@ impl Tracer {
         Some(id)
     }
 
-    /// Ends a round whose owner goes on. One that it did not wait for, as with most Commits, lasts
-    /// until its last call ends.
+    /// Ends a round whose owner continues. One that it did not wait for, as with most Commits,
+    /// lasts until its last call ends.
     pub(super) fn leave_round(&mut self, id: u64, now: Tick) {
         if self.rounds.get(&id).is_some_and(|it| it.span.start < now) {
             self.end_round(id, now);

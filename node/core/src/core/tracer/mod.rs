@@ -135,7 +135,7 @@ impl Tracer {
         self.is_on
     }
 
-    /// Whether any span is open. If not, no request that is under way is traced.
+    /// Whether any span is open. If not, no request that is in flight is traced.
     pub(crate) fn is_busy(&self) -> bool {
         !self.served.is_empty() || !self.calls.is_empty()
     }

@@ -82,7 +82,7 @@ impl Work {
             match self.clock.reserve(until) {
                 Ok(()) => shared.report(|p| p.reserved = Some(until)),
                 Err(error) => {
-                    // The node can soon draw no stamps any more. Its peers must not wait for it.
+                    // The node soon cannot generate stamps. Its peers must not wait for it.
                     if self.clock.has_failed() {
                         self.engine.give_up(&error);
                     }
@@ -125,7 +125,7 @@ impl Work {
         }
     }
 
-    /// Takes note that programs without this version are locked out of the directory.
+    /// Takes note that binaries without this version are locked out of the directory.
     fn note_format(&self, format: Version) {
         if format >= Version::COMPRESSION {
             self.engine.allow_compression();
@@ -208,7 +208,7 @@ fn store_standing(disk: &dyn Disk, encoded: &[u8]) -> Result<Version, FileError>
         return Ok(Version::NEWEST);
     }
     let standing = Standing::decode(encoded).ok();
-    // This comes first: an older program would read the topology, and drop its extension.
+    // This comes first: an older binary would read the topology, and drop its extension.
     let format = standing
         .as_ref()
         .map_or(Version::OLDEST, |it| it.extension.version);

@@ -83,7 +83,7 @@ impl Driver {
     }
 }
 
-/// Says why a call from `by` stops this node, and how to go on if that caller is the stray one.
+/// Says why a call from `by` stops this node, and how to proceed if that caller is the stray one.
 fn explain_stop(by: NodeId, status: Status, is_founded: bool) -> String {
     let what = if is_founded {
         &format!("{SECOND_BOOTSTRAP} or an old snapshot. Its files are kept")

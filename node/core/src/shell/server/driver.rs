@@ -65,7 +65,7 @@ pub(super) struct Driver {
     pub(super) watch: Option<Box<dyn Fn(bool)>>,
     pub(super) start: Instant,
     pub(super) hooks: OnceCell<Hooks>,
-    /// Takes the spans of traced requests, if the program exports them.
+    /// Takes the spans of traced requests, if the binary exports them.
     pub(super) spans: OnceCell<Box<dyn Fn(Span)>>,
     /// When the node gets its next timeout.
     pub(super) alarm: Cell<Tick>,
@@ -77,7 +77,7 @@ pub(super) struct Driver {
     pub(super) turn_time: Cell<Option<Now>>,
     pub(super) meter: Meter,
     pub(super) questions: RefCell<Questions>,
-    /// Takes the machines that want to join, if the program lets any.
+    /// Takes the machines that want to join, if the binary lets any.
     pub(super) join_requests: RefCell<Option<mpsc::Sender<Waiting>>>,
     /// Why the node has to stop for good, if it does.
     pub(super) disowned: RefCell<Option<(Status, String)>>,
@@ -237,7 +237,7 @@ impl Driver {
         }
     }
 
-    /// Shuts the node down: it answers what is under way for up to `drain_timeout`, writes the
+    /// Shuts the node down: it answers what is in flight for up to `drain_timeout`, writes the
     /// log's end, and closes its connections.
     pub(super) async fn stop(&self, drain_timeout: Duration) {
         info!("stopping");

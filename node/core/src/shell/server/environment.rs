@@ -23,7 +23,7 @@ pub struct Environment {
     pub disk: Arc<dyn Disk>,
     /// The socket.
     pub socket: Socket,
-    /// The node's certificate, and the authority that it trusts.
+    /// The node's certificate, and the CA that it trusts.
     pub tls: NodeTls,
     /// The physical clock.
     pub wall: Box<dyn Fn() -> Millis>,

@@ -17,8 +17,8 @@ const MAX_WAITING: usize = 16;
 /// A machine that waits for its reply.
 pub(super) type Waiting = (ReplyTo, Joining);
 
-/// The machines that ask a node to let them join. The node itself has no authority, so the program
-/// around it decides.
+/// The machines that ask a node to let them join. The node itself has no CA, so the binary around
+/// it decides.
 pub struct Admissions {
     driver: Weak<Driver>,
     waiting: mpsc::Receiver<Waiting>,

@@ -239,14 +239,14 @@ impl Server {
         }
     }
 
-    /// Serves until `shutdown` completes. Then answers the requests that are under way, for a
+    /// Serves until `shutdown` completes. Then answers the requests that are in flight, for a
     /// limited time, and closes all connections. Needs a `LocalSet`.
     ///
     /// Dropping the future is like a crash: nothing that was acknowledged is lost.
     ///
     /// # Errors
-    /// [`ServeError::Disowned`] or [`ServeError::AlreadyRunning`] if the node had to stop by
-    /// itself. A node that has left its cluster stops without an error.
+    /// [`ServeError::Disowned`] or [`ServeError::AlreadyRunning`] if the node had to stop itself. A
+    /// node that has left its cluster stops without an error.
     pub async fn run(self, shutdown: impl Future<Output = ()>) -> Result<(), ServeError> {
         self.boxed(std::pin::pin!(shutdown)).await
     }

@@ -115,7 +115,7 @@ impl Audit {
         }
         let is_record = noted.record.is_some();
         match outcome.status {
-            // Nothing has changed, and the client tries again by itself.
+            // Nothing has changed, and the client tries again automatically.
             Status::StaleEpoch | Status::Redraw => noted.dismiss(outcome.status),
             Status::PreconditionFailed if is_record => noted.dismiss(outcome.status),
             status if is_record => noted.log(status, ""),

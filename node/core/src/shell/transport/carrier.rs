@@ -339,7 +339,7 @@ impl Shared {
         }
     }
 
-    /// Returns whether the present authority knows the certificate of a client. If not, closes the
+    /// Returns whether the present CA knows the certificate of a client. If not, closes the
     /// connection.
     pub(super) fn keeps(&self, connection: &quinn::Connection) -> bool {
         let is_known = self.tls.borrow().knows(connection);

@@ -29,7 +29,7 @@ use crate::shell::thread::spawn_local;
 /// it.
 const WAITING_BYTES: usize = 1 << 20;
 /// How long an invited machine, whose certificate has no rights, keeps its connection after the
-/// invitation has ended. It may have joined at the last moment, and wait for the answer.
+/// invitation has expired. It may have joined at the last moment, and wait for the answer.
 const INVITED_GRACE: Duration = Duration::from_secs(60);
 
 /// A stream of a client's QUIC connection.
@@ -90,7 +90,7 @@ impl QuicStream {
     }
 
     /// Takes memory for a request of `len` bytes and its reply. Waits while the client does not
-    /// read its replies, or has too many requests under way.
+    /// read its replies, or has too many requests in flight.
     async fn reserve(&self, len: usize) -> Held {
         self.queue.below(WAITING_BYTES).await;
         self.unanswered.reserve(len).await
@@ -99,7 +99,7 @@ impl QuicStream {
 
 /// Serves a client's connection until it is lost.
 pub(super) async fn serve(shared: Rc<Shared>, connection: quinn::Connection) {
-    // A handshake ends with the authority with which it began. That may have been replaced.
+    // A handshake ends with the CA with which it began. That may have been replaced.
     if !shared.keeps(&connection) {
         return;
     }

@@ -40,7 +40,7 @@ pub(super) struct ConnectionLimits {
 /// The connections of a node at one moment, for those who watch over it.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct TransportMetrics {
-    /// When the certificate for new connections ends.
+    /// When the certificate for new connections expires.
     pub certificate_end: Millis,
     /// Number of connected clients.
     pub clients: usize,
@@ -123,7 +123,7 @@ impl ConnectionLimits {
         }
     }
 
-    /// Returns whether so many handshakes are under way that a new one has to prove its address
+    /// Returns whether so many handshakes are in progress that a new one has to prove its address
     /// first.
     pub(super) fn is_busy(&self) -> bool {
         self.handshakes.get() >= self.max_handshakes / 4
@@ -289,7 +289,7 @@ impl Client {
     }
 }
 
-/// A handshake under way. It ends when this is dropped.
+/// A handshake in progress. It ends when this is dropped.
 pub(super) struct Handshake {
     limits: Rc<ConnectionLimits>,
     address: Rc<Address>,

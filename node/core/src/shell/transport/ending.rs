@@ -16,8 +16,8 @@ const LOOK_AGAIN: Duration = Duration::from_secs(3_600);
 /// Shortest time between two looks.
 const SHORTEST_WAIT: Duration = Duration::from_millis(250);
 
-/// The moment at which the certificate on the other side of a connection ends. TLS checks it only
-/// in the handshake, and connections can live for years.
+/// The moment at which the certificate on the other side of a connection expires. TLS checks it
+/// only in the handshake, and connections can live for years.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct CertificateEnd(Millis);
 
@@ -31,7 +31,7 @@ impl CertificateEnd {
         Self(self.0 + grace)
     }
 
-    /// Closes the connection if the certificate has ended. Returns whether it did.
+    /// Closes the connection if the certificate has expired. Returns whether it did.
     pub(super) fn closes(self, connection: &Connection, shared: &Shared) -> bool {
         let ignored = || {
             shared
@@ -49,8 +49,8 @@ impl CertificateEnd {
         has_ended
     }
 
-    /// Closes the connection when the certificate ends. Never returns, because those who read the
-    /// connection notice its end.
+    /// Closes the connection when the certificate expires. Never returns, because those who read
+    /// the connection notice its end.
     pub(super) async fn watch(
         self,
         connection: &Connection,

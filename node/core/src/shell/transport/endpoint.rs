@@ -258,7 +258,7 @@ impl HmacKey for ResetKey {
     }
 }
 
-/// Draws connection ids that are unique across all lives of the node. A packet with an id of an
+/// Generates connection ids that are unique across all lives of the node. A packet with an id of an
 /// earlier life is answered with a reset. The ids are not random, so that simulations repeat
 /// exactly.
 #[derive(Clone)]

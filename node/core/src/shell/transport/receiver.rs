@@ -26,8 +26,8 @@ pub trait Receiver {
     fn ignored_step(&self) -> Duration {
         Duration::ZERO
     }
-    /// Returns whether a node belongs to the cluster. Others are refused, even if the cluster's
-    /// authority has certified them.
+    /// Returns whether a node belongs to the cluster. Others are refused, even if the cluster's CA
+    /// has certified them.
     fn membership(&self, node: NodeId) -> Membership;
     /// Returns the topology for a member that does not know this node, or nothing.
     fn offer(&self) -> Bytes {

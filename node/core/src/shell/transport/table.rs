@@ -132,7 +132,7 @@ impl Table {
         self.streams.values().filter_map(client).collect()
     }
 
-    /// Draws a number for a new stream. Numbers are never reused.
+    /// Allocates a number for a new stream. Numbers are never reused.
     pub(super) fn draw_number(&self) -> u64 {
         let number = self.next_stream.get();
         self.next_stream.set(number + 1);

@@ -1,13 +1,13 @@
 //! The certificates with which nodes and clients prove who they are.
 //!
 //! Each cluster has one certificate authority. The TLS handshake refuses everybody without a valid
-//! certificate of this authority. A node's certificate carries two DNS names. Peers check
-//! [`node_name`], which contains the node's id. Clients check [`ANY_NODE`], which is the same for
-//! all nodes. A client's certificate carries neither name, so a client can never pass for a node.
-//! It may name the [`Rights`] of the client.
+//! certificate of this CA. A node's certificate carries two DNS names. Peers check [`node_name`],
+//! which contains the node's id. Clients check [`ANY_NODE`], which is the same for all nodes. A
+//! client's certificate carries neither name, so a client can never pass for a node. It may name
+//! the [`Rights`] of the client.
 //!
-//! The authority may vouch for another one, which then issues certificates, too. Whoever shows such
-//! a certificate also shows that of the authority between.
+//! The CA may vouch for another one, which then issues certificates, too. Whoever shows such a
+//! certificate also shows that of the CA between.
 
 mod authority;
 mod expiry;
@@ -58,13 +58,13 @@ pub enum TlsError {
         /// The parser's error.
         source: rustls::pki_types::pem::Error,
     },
-    /// The authority's PEM text has no certificate.
+    /// The CA's PEM text has no certificate.
     #[error("the CA's PEM text holds no certificate")]
     NoCa,
-    /// The private key belongs to another authority.
+    /// The private key belongs to another CA.
     #[error("the private key does not belong to the first certificate of the CA's PEM text")]
     CaKey,
-    /// The authority was made by another program.
+    /// The CA was made by another program.
     #[error(
         "the CA was not made by `dunlin certificate authority`; issue certificates with the tool that made it"
     )]
@@ -84,7 +84,7 @@ pub enum TlsError {
     /// A certificate cannot be created.
     #[error("cannot create a certificate: {0}")]
     Issue(#[from] rcgen::Error),
-    /// The certificate is from another authority, has expired, or names another node.
+    /// The certificate is from another CA, has expired, or names another node.
     #[error("the certificate cannot serve node {node} ({}) under this CA: {source}{}", node_name(*node), advice(*node, source))]
     NotOurs {
         /// The node that it should name.
@@ -134,7 +134,7 @@ impl std::fmt::Debug for NodeTls {
 }
 
 impl NodeTls {
-    /// Reads the PEM texts. Checks that the authority has certified `node`.
+    /// Reads the PEM texts. Checks that the CA has certified `node`.
     pub fn new(node: NodeId, ca_pem: &str, cert: &CertifiedKey) -> Result<Self, TlsError> {
         let roots = Arc::new(roots(ca_pem)?);
         let chain = certificates(&cert.cert_pem, "certificate")?;
@@ -190,7 +190,7 @@ impl NodeTls {
         })
     }
 
-    /// Returns whether the authority knows the certificate on the other side of the connection.
+    /// Returns whether the CA knows the certificate on the other side of the connection.
     pub(super) fn knows(&self, connection: &quinn::Connection) -> bool {
         let chain = chain_of(connection).unwrap_or_default();
         chain.split_first().is_some_and(|(own, intermediates)| {
@@ -217,7 +217,7 @@ fn shown(connection: &quinn::Connection) -> Option<CertificateDer<'static>> {
     chain_of(connection)?.into_iter().next()
 }
 
-/// Returns when the first one ends of the certificates that the other side has shown.
+/// Returns the earliest expiry of the certificates that the other side has shown.
 pub(super) fn valid_until(connection: &quinn::Connection) -> Millis {
     let chain = chain_of(connection).unwrap_or_default();
     let ends = chain.iter().filter_map(|der| Expiry::of_der(der).ok());

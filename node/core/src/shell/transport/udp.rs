@@ -122,7 +122,7 @@ impl AsyncUdpSocket for Udp {
     }
 }
 
-/// Lets one connection wait for room in the send buffer.
+/// Lets one connection wait for space in the send buffer.
 struct Poller {
     udp: Arc<Udp>,
     waiting: Option<Pin<Box<dyn Future<Output = io::Result<()>> + Send + Sync>>>,

@@ -54,7 +54,7 @@ impl Unanswered {
     }
 
     /// Takes memory for a request of `len` bytes and its reply. Waits while too many requests are
-    /// under way.
+    /// in flight.
     pub(super) async fn reserve(&self, len: usize) -> Held {
         while self.asked.borrow().len() - self.polls.get() >= MAX_IN_FLIGHT {
             self.answered.notified().await;
@@ -73,7 +73,7 @@ impl Unanswered {
     ) -> u64 {
         let is_poll = request.feed().is_some_and(|asked| asked.wait_millis > 0);
         if is_poll {
-            // Room for its reply would keep other requests waiting for as long as it waits.
+            // Capacity for its reply would keep other requests waiting for as long as it waits.
             held.resize(len + POLL_BYTES);
             self.polls.update(|it| it + 1);
         }

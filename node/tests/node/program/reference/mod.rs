@@ -1,5 +1,5 @@
 //! The pages of `docs/reference/` say what the code does. That of the command line needs the
-//! program's private definition, so `node/src/cli/syntax/reference.rs` has it.
+//! binary's private definition, so `node/src/cli/syntax/reference.rs` has it.
 
 mod configuration;
 mod errors;

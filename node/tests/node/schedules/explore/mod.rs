@@ -74,7 +74,7 @@ fn every_schedule_keeps_its_promises_while_replicas_change() {
     }
 }
 
-/// Half of the replicas go on alone when the others are damaged or lost (docs/protocol.md 2.5).
+/// Half of the replicas continue alone when the others are damaged or lost (docs/protocol.md 2.5).
 #[test]
 fn every_schedule_keeps_its_promises_with_an_even_number_of_replicas() {
     Mark::take_met().for_each(drop);

@@ -49,7 +49,7 @@ struct World {
     broken: Break,
     clients: Vec<Client>,
     ledger: Ledger,
-    /// Number of digits that were drawn.
+    /// Number of digits that were generated.
     digits: u32,
     /// Counts events, for the order in the ledger.
     moment: u64,
@@ -500,7 +500,7 @@ impl World {
             self.advance(10);
             self.take_replies();
         }
-        // A node draws no stamps for a while after a crash.
+        // A node generates no stamps for a while after a crash.
         while !self
             .nodes()
             .iter()

@@ -20,7 +20,7 @@ pub(super) struct Round {
     is_whole: bool,
     /// The cut before the list, and the deadline for the records in the list.
     listing: Option<(Cut, Millis)>,
-    /// The number of Installs that are under way.
+    /// The number of Installs that are in flight.
     installs: usize,
 }
 

@@ -193,7 +193,7 @@ impl History {
         });
         self.require(is_new && !came_back, Violation::Read);
         self.reads.push(seen);
-        // No later read goes back behind this one, whatever became of the write.
+        // No later read returns anything older than this one, whatever became of the write.
         let is_found = |write: &&Written| write.is_off && write.op_id == head.op_id;
         if let Some(write) = self.writes.iter().find(is_found) {
             self.writes.push(Written {

@@ -10,7 +10,7 @@
 //! overwritten, and no value may end before its time. At the end the replicas must become equal
 //! without any read, and must forget every key that has no value.
 //!
-//! `schedule.rs` draws random schedules. `needed.rs` and `needed_in_regions.rs` have, for each
+//! `schedule.rs` generates random schedules. `needed.rs` and `needed_in_regions.rs` have, for each
 //! [`Rule`], a schedule that goes wrong without it. `losses.rs` gives up and salvages replicas.
 
 mod catch_up;
@@ -40,7 +40,7 @@ const KEYS: usize = 2;
 enum Rule {
     /// 1: all replicas agree to a collection.
     AllAgree,
-    /// 2: nobody has a pending.
+    /// 2: nobody has a pending proposal.
     NoPending,
     /// 3: the key is aged.
     Aged,
@@ -66,11 +66,11 @@ enum Rule {
     StoredAtRises,
     /// That also holds across a restart.
     StoredAtRisesAfterRestart,
-    /// A cut covers only the time before its oldest pending.
+    /// A cut covers only the time before its oldest pending proposal.
     CutCountsPendings,
-    /// A pending that another one replaces counts until its own ballot is committed.
+    /// A pending proposal that another one replaces counts until its own ballot is committed.
     ReplacedPendingsCount,
-    /// A pending from before a restart may have any age.
+    /// A pending proposal from before a restart may have any age.
     OldPendingsCount,
     /// The times of covers count only under the present number.
     CoversEndWithNumber,
@@ -98,7 +98,7 @@ enum Rule {
     FreshCoversRegions,
     /// FINISH needs a majority of each region whose replicas change, or that stops deciding alone.
     FinishNeedsRegions,
-    /// While a region stops deciding alone, its local reads leave no pending out.
+    /// While a region stops deciding alone, its local reads leave no pending proposal out.
     LocalReadsHeedPendings,
     /// A key that is settled for a copy counts as copied once the copier has committed it.
     CopierCommits,

@@ -1,4 +1,4 @@
-//! For each rule, a schedule that goes wrong without it, and that is sound with it.
+//! For each rule, a schedule that goes wrong without it, and that is correct with it.
 
 use std::time::Duration;
 
@@ -45,7 +45,7 @@ fn is_prepare(message: &Message) -> bool {
 }
 
 impl World {
-    /// Lets a task talk to these replicas. Its other messages stay under way.
+    /// Lets a task talk to these replicas. Its other messages stay in flight.
     pub(super) fn talk(&mut self, task: usize, replicas: &[usize]) {
         self.flow(|it| it.task == task && replicas.contains(&it.replica));
     }

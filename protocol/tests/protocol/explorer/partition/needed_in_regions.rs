@@ -1,5 +1,5 @@
-//! For each rule of docs/protocol.md 2.10, a schedule that goes wrong without it, and that is sound
-//! with it. A to E are one region, F to H another, and K and L the third.
+//! For each rule of docs/protocol.md 2.10, a schedule that goes wrong without it, and that is
+//! correct with it. A to E are one region, F to H another, and K and L the third.
 
 use dunlin_protocol::Consistency::{self, EachQuorum, LocalQuorum};
 use dunlin_protocol::Level;
@@ -210,7 +210,7 @@ fn the_new_replicas_of_a_region_have_not_copied() {
     );
 }
 
-/// The home acknowledges a write at `local-quorum` that it has only as pendings, and then moves.
+/// The home acknowledges a write at `local-quorum` that is only a pending proposal, then moves.
 fn move_a_home_with_pendings(w: &mut World) {
     w.run(Put, Level::Serial, TWO_REGIONS);
     w.put_without_commits(LocalQuorum, &[B, C]);

@@ -24,7 +24,7 @@ pub(super) struct Cut {
     pub(super) stored_at: Millis,
     /// A root as of this second undoes no earlier change.
     pub(super) second: u64,
-    /// How long the oldest pending has waited, or `None` if that is unknown.
+    /// How long the oldest pending proposal has waited, or `None` if that is unknown.
     pub(super) age: Option<Duration>,
     /// The ballot and stamp of each key. Only checks look at these.
     pub(super) versions: [(Ballot, Stamp); KEYS],

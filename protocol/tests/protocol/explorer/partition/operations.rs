@@ -66,7 +66,7 @@ pub(super) struct Operation {
     machine: Machine,
     /// The number of the latest request to each replica, and the machine's round then.
     latest: [(u32, u32); MAX_NODES],
-    /// The copy that goes on when the replica of this node has committed.
+    /// The copy that continues when the replica of this node has committed.
     copy: Option<usize>,
 }
 
@@ -376,7 +376,7 @@ impl World {
     }
 
     fn end_serial(&mut self, task: usize, it: &mut Operation, ending: &Ending) {
-        // Only R1 needs that: quorums look at pendings.
+        // Only R1 needs that: quorums look at pending proposals.
         let awaits_commit = self.replicas.is_some() && self.keeps(Rule::CopierCommits);
         match (ending, it.does) {
             (Ending::Applied { .. }, _) => {

@@ -143,7 +143,7 @@ impl Schedule {
         }
     }
 
-    /// Draws the error of a confirmed clock.
+    /// Picks the error of a confirmed clock.
     fn skew(&mut self) -> i64 {
         self.rng.below(400) as i64 - 200
     }
@@ -278,7 +278,7 @@ impl Schedule {
         self.island = near.filter(|_| self.rng.chance(percent)).collect();
     }
 
-    /// Draws a level that knows of regions, a quorum, or `other` unless that is `refused`.
+    /// Picks a level that knows of regions, a quorum, or `other` unless that is `refused`.
     fn regional_level(&mut self, refused: bool, other: Level) -> Consistency {
         match self.rng.below(8) {
             0 if !refused => other.into(),
@@ -288,7 +288,7 @@ impl Schedule {
         }
     }
 
-    /// Draws replicas and their roles. Each region may keep those that it has in `present`.
+    /// Picks replicas and their roles. Each region may keep those that it has in `present`.
     fn draw_replicas(&mut self, present: ReplicaSet, is_off: bool) -> (ReplicaSet, Serial) {
         let mut nodes = ReplicaSet::EMPTY;
         for region in 0..REGIONS {

@@ -1,4 +1,4 @@
-//! `World`: the nodes, their tasks, and the messages under way.
+//! `World`: the nodes, their tasks, and the messages in flight.
 
 use std::collections::BTreeMap;
 use std::fmt::Arguments;
@@ -50,7 +50,7 @@ pub(super) struct Message {
     pub(super) round: u32,
     pub(super) request: Request,
     pub(super) reply: Option<Reply>,
-    /// The time before which a random schedule holds it back, once that is drawn.
+    /// The time before which a random schedule holds it back, once that is decided.
     pub(super) due: Option<Millis>,
 }
 

@@ -12,9 +12,9 @@
 //! larger once. Such a level does not keep a level 0 of twelve tables waiting, or writes would be
 //! refused until it is short.
 //!
-//! A level also hands tables down if more than a fifth of all entries are superseded. At rest, a
-//! seventeenth is enough, or a hundredth if much was written since the tables were last tidy. At
-//! rest the markers of forgotten keys go down, too, until nothing is left of these keys. On a full
+//! A level also hands tables down if more than a fifth of all entries are superseded. When idle, a
+//! seventeenth is enough, or a hundredth if much was written since the tables were last tidy. When
+//! idle, the markers of forgotten keys go down, too, until nothing is left of these keys. On a full
 //! disk a few superseded entries are enough, and tables go down one by one, in pieces
 //! ([`IncrementalCompaction`]).
 //!
@@ -44,7 +44,7 @@ pub(crate) const COMPACT_AT: usize = 4;
 const LARGE_FROM: u64 = 16;
 /// The target length of a level, as a multiple of the level above.
 const GROWTH: u64 = 10;
-/// At rest, a few superseded entries are reason enough to merge all tables, if at least this
+/// When idle, a few superseded entries are reason enough to merge all tables, if at least this
 /// fraction of their length (1 / 8) was written since they were last tidy. So tidying writes at
 /// most eight times as much as was written.
 const REWRITTEN_FOR: u64 = 8;
@@ -253,8 +253,8 @@ impl Engine {
         }
         let entries: u64 = levels.tables().map(|table| table.meta().entries).sum();
         let keys = self.key_count();
-        // This may rewrite all tables. So a smaller share of superseded entries counts only at
-        // rest, when nobody else needs the disk, and the smallest share only after much was
+        // This may rewrite all tables. So a smaller share of superseded entries counts only when
+        // idle, when nobody else needs the disk, and the smallest share only after much was
         // written.
         let flushed = self.counters.flushed_bytes.load(Ordering::Relaxed);
         let since = flushed.saturating_sub(self.backlog.flushed_when_tidy.load(Ordering::Relaxed));
@@ -366,7 +366,7 @@ impl Engine {
     }
 
     /// Returns the next piece of an incremental compaction. It begins on a full disk, and ends even
-    /// if there is room again.
+    /// if there is space again.
     fn next_piece(&self, compactions: &mut CompactionState, view: &View) -> Option<Piece> {
         let levels = &view.levels;
         if let Some(piece) = compactions
@@ -493,7 +493,7 @@ impl Engine {
             position,
             self.options.merged_table_bytes(levels.total_bytes()),
         );
-        // A full disk has no room for tables that grow.
+        // A full disk has no space for tables that grow.
         let must_compress = self.is_disk_full() && all().any(|table| table.meta().is_compressed);
         let job = job
             .aligned_with(&grandparents)

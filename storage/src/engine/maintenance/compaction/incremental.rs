@@ -1,6 +1,6 @@
 //! `IncrementalCompaction`: a compaction that needs little space, for a full disk.
 //!
-//! A compaction keeps its inputs until its outputs are listed, so it needs as much room as all of
+//! A compaction keeps its inputs until its outputs are listed, so it needs as much space as all of
 //! its inputs take. On a full disk one table goes down to the next level instead, in pieces. Each
 //! piece is merged with one table of that level, within that table's range, and replaces that table
 //! alone.

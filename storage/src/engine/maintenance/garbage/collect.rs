@@ -69,7 +69,7 @@ impl Engine {
                     WriteError::Read(ReadError::Damaged(_)) => {
                         collection.postpone(victim.segment.id)
                     }
-                    // Copies that nothing refers to must not take room.
+                    // Copies that nothing refers to must not take space.
                     WriteError::DiskFull => self.cut_written(victim.cold.segment()),
                     _ => {}
                 }
@@ -338,7 +338,7 @@ impl Engine {
     }
 }
 
-/// Reads the next part of a victim: room for two frames at least.
+/// Reads the next part of a victim: enough for two frames at least.
 fn read_part(victim: &Victim, slice_bytes: u64) -> Result<Vec<u8>, ReadError> {
     let segment = &victim.segment;
     let len = slice_bytes

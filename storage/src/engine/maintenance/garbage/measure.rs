@@ -143,7 +143,7 @@ impl Engine {
 
     fn is_worth_collecting(&self, segment: &Segment, is_lazy: bool) -> bool {
         let mut percent = self.options.garbage_percent;
-        // Expired values give their room back within seconds.
+        // The space of expired values is reclaimed within seconds.
         if is_lazy && segment.expiring_since().is_none() {
             percent = percent.max(CHEAP_PERCENT);
         }

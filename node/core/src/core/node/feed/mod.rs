@@ -36,7 +36,7 @@ const MAX_READING: usize = 4;
 /// No page is read while this many bytes of others wait for the log.
 const MAX_UNSENT_BYTES: usize = 16 << 20;
 /// How long a request waits at most while the node lacks a cursor for another replica. Without
-/// that, the reader could not go on there.
+/// that, the reader could not resume there.
 const YOUNG_WAIT: Duration = Duration::from_secs(1);
 
 /// The requests of the change feed.
@@ -329,7 +329,7 @@ impl Node {
         changed
     }
 
-    /// Goes on with a poll whose page was read.
+    /// Resumes a poll whose page was read.
     pub(super) fn feed_read(
         &mut self,
         now: Now,
@@ -406,7 +406,7 @@ impl Node {
         Some(poll)
     }
 
-    /// Sends the pages for which the log is durable far enough.
+    /// Sends the pages for which the log is durable.
     fn send_pages(&mut self, now: Now, out: &mut dyn Outbox) {
         let engine = self.replica.engine();
         let is_due = |it: &mut Unsent| it.position <= engine.durable_upto() || engine.is_poisoned();

@@ -20,13 +20,13 @@ use crate::core::repair::settling::settling_read;
 use crate::core::replica::{JobRead, JobWork};
 use crate::core::throttle::{Lane, without_recent};
 
-/// The pause before a key is tried again. Its chunks may be on their way, or its proposer at work.
+/// Backoff before a key is retried. Its chunks may be on their way, or its proposer at work.
 pub(super) const PAUSE: Duration = Duration::from_millis(500);
 /// The time between the retries of keys that were refused together.
 const RETRY_SPACING: Duration = Duration::from_millis(5);
-/// How often a key is tried again before its list goes on without it.
+/// How often a key is tried again before its list continues without it.
 const MOST_RETRIES: u32 = 10;
-/// How soon to look again whether other jobs have given back room.
+/// How soon to look again whether other jobs have released budget.
 const ROOM_POLL: Duration = Duration::from_millis(20);
 /// How many keys of a page one thread looks up. Waking a thread for each would cost more than
 /// installing it, and one thread for all would wait for a slow disk key after key.
@@ -46,7 +46,7 @@ pub(super) struct OpenKey {
     retries: u32,
     /// Whether the replica has answered `Unsettled` to this record.
     is_unsettled: bool,
-    /// The room that its value has taken from the throttle.
+    /// The budget that its value has taken from the throttle.
     held_bytes: u64,
 }
 
@@ -63,7 +63,7 @@ enum Step {
 }
 
 impl List {
-    /// The room that its keys have taken from the throttle.
+    /// The budget that its keys have taken from the throttle.
     pub(super) fn held_bytes(&self) -> u64 {
         self.open.values().map(|open| open.held_bytes).sum()
     }
@@ -165,7 +165,7 @@ impl CatchUp {
         }
     }
 
-    /// Reads the records from their peers for which there is time and room.
+    /// Reads the records from their peers for which there is time and capacity.
     pub(super) fn send_fetches(&mut self, cx: &mut JobContext<'_, '_>) {
         let (now, deadline) = (cx.now.tick, cx.now.wall + cx.times.op_lifetime);
         while let Some((due, number, key)) = self.fetches.first().cloned() {
@@ -220,7 +220,7 @@ impl CatchUp {
                 self.retry(number, key, PAUSE + spread, cx);
                 return 0;
             }
-            // The deletions behind it may make room.
+            // The deletions after it may free space.
             Reply::Answer(Answer::Refused {
                 status: Status::DiskFull,
                 ..
@@ -291,7 +291,7 @@ impl CatchUp {
         }
     }
 
-    /// Reads a key from the peer again after a pause, unless that was done too often.
+    /// Reads a key from the peer again after a backoff, unless that was done too often.
     pub(super) fn retry(
         &mut self,
         number: u64,

@@ -41,7 +41,7 @@ const LONG_AFTER: Duration = Duration::from_secs(10);
 /// How long after a long list the unit's root is still withheld. Cuts from before its end have to
 /// leave the rounds.
 const WITHHELD_AFTER: Duration = Duration::from_secs(2);
-/// The pause after a list has failed.
+/// The backoff after a list has failed.
 const FIRST_PAUSE: Duration = Duration::from_millis(500);
 /// How often further failures double that backoff.
 const DOUBLINGS: u32 = 6;
@@ -85,7 +85,7 @@ pub(super) struct List {
     /// The last key that is done.
     pub(super) after: Option<Key>,
     pub(super) step: Step,
-    /// How often in a row a replica had no room for its page, and when to ask again.
+    /// How often in a row a replica had no capacity for its page, and when to ask again.
     pub(super) refusals: u32,
     pub(super) retry_at: Tick,
     /// Whether this node had so much of the last blocks that the unit continues without them.
@@ -104,9 +104,9 @@ pub(super) enum Step {
     Compare,
     /// Waits for the digests of both replicas, and has this one of them.
     Comparing(Option<(NodeId, ReplicaPage)>),
-    /// One replica had no room, and the other one's digest is of no use.
+    /// One replica had no capacity, and the other one's digest is of no use.
     Discarding,
-    /// A page is asked for next. Digests are compared again behind `until`.
+    /// A page is asked for next. Digests are compared again after `until`.
     List {
         until: Option<Key>,
     },
@@ -225,7 +225,7 @@ impl CatchUp {
         Some((*reason, unit, peer))
     }
 
-    /// Begins the lists that wait, as far as there is room.
+    /// Begins the lists that wait, up to the limit.
     fn begin_lists(&mut self, cx: &mut Context<'_>) {
         while let Some((reason, unit, peer)) = self.next_waiting(cx) {
             let cut = self.rounds.get(&peer).and_then(|it| it.latest_cut());
@@ -454,8 +454,8 @@ impl CatchUp {
         bytes
     }
 
-    /// Lets a list ask again for a page or digest for which a replica had no room. As a failure,
-    /// that would hit the same lists in every round, and they would pause for ever longer.
+    /// Lets a list ask again for a page or digest for which a replica had no capacity. A failure
+    /// would hit the same lists in every round, and their backoff would keep growing.
     pub(super) fn ask_again(&mut self, number: u64, cx: &mut JobContext<'_, '_>) {
         let Some(list) = self.lists.get_mut(&number) else {
             return;
@@ -469,7 +469,7 @@ impl CatchUp {
         self.back_off(number, cx);
     }
 
-    /// Pauses a list for which a replica had no room, or ends it if that lasts.
+    /// Delays a list for which a replica had no capacity, or ends it if that lasts.
     pub(super) fn back_off(&mut self, number: u64, cx: &mut JobContext<'_, '_>) {
         let Some(list) = self.lists.get_mut(&number) else {
             return;
@@ -481,7 +481,7 @@ impl CatchUp {
         }
     }
 
-    /// Ends a list at once, because a replica cannot go on with it.
+    /// Ends a list at once, because a replica cannot continue with it.
     pub(super) fn give_up(&mut self, number: u64, cx: &mut JobContext<'_, '_>) {
         if let Some(list) = self.lists.get_mut(&number) {
             list.has_failed = true;

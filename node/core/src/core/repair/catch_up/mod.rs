@@ -63,7 +63,7 @@ pub(crate) struct CatchUp {
     connected_at: BTreeMap<NodeId, Tick>,
     /// The seconds that have passed.
     seconds: usize,
-    /// Whether somebody waits for the watermarks, so that no round is left out at rest.
+    /// Whether somebody waits for the watermarks, so that no round is skipped when idle.
     is_hurried: bool,
     /// The hour in which checks were last begun.
     checked_hour: Option<u64>,
@@ -80,7 +80,7 @@ pub(crate) struct CatchUp {
     timer: Option<Tick>,
     /// What holds once the log is durable up to a position.
     granted: VecDeque<(Position, Grant)>,
-    /// The units in which this node had old pendings, and a time before which the others had none.
+    /// The units in which this node had old pending proposals, and until when the others had none.
     own: (Unsettled, Option<Tick>),
     /// The units in which this node is catching up.
     behind: BTreeSet<Unit>,
@@ -155,7 +155,7 @@ impl Default for CatchUp {
 }
 
 impl CatchUp {
-    /// Goes on under the present placement.
+    /// Resumes under the present placement.
     pub(crate) fn handle_placement(&mut self, cx: &mut JobContext<'_, '_>) {
         let (me, placement) = (cx.me, cx.placement);
         let before = self.epoch.replace(placement.epoch());
@@ -331,7 +331,7 @@ impl CatchUp {
         !self.granted.is_empty()
     }
 
-    /// Goes on after the log has become durable further.
+    /// Resumes after the log has become durable further.
     pub(crate) fn handle_durable(&mut self, cx: &mut Context<'_>) {
         let (durable, now) = (cx.replica.engine().durable_upto(), cx.now.tick);
         let mut left = self.slice();
@@ -366,7 +366,7 @@ impl CatchUp {
         self.wake_at(cx.now.tick + SLICE_PAUSE, cx);
     }
 
-    /// Has the lists go on at this time, or earlier.
+    /// Resumes the lists at this time, or earlier.
     fn wake_at(&mut self, at: Tick, cx: &mut Context<'_>) {
         if self.timer.is_none_or(|timer| at < timer) {
             let number = Owner::Job(JobKind::CatchUp).number(0);
@@ -377,7 +377,7 @@ impl CatchUp {
         }
     }
 
-    /// The room that the lists have taken from the throttle.
+    /// The budget that the lists have taken from the throttle.
     pub(crate) fn held_bytes(&self) -> u64 {
         self.lists.values().map(List::held_bytes).sum()
     }

@@ -89,7 +89,7 @@ impl Rounds {
         self.cuts.back().map(|cut| &**cut)
     }
 
-    /// Whether the replicas were level, and have written nothing since.
+    /// Whether the replicas were in sync, and have written nothing since.
     fn is_at_rest(&self, end: Position) -> bool {
         let mut positions = self.cuts.iter().rev().map(|it| it.cut.position);
         let is_still = positions

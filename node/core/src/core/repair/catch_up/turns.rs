@@ -1,4 +1,4 @@
-//! Lets the replicas of a region take turns, so that what the region has missed crosses an ocean
+//! Lets the replicas of a region take turns, so that what the region has missed crosses the WAN
 //! once (docs/protocol.md 2.6).
 //!
 //! The first live replica lists a far peer. The later ones get the records from it, and then cover
@@ -91,7 +91,7 @@ impl CatchUp {
         if let Some(cursor) = self.cursors.get_mut(unit, peer, epoch) {
             cursor.wait = Some(wait);
         }
-        // Rounds at rest are too rare to show what the neighbours do.
+        // Idle rounds are too rare to show what the neighbours do.
         self.is_hurried |= waits;
         if waits { Turn::Later } else { Turn::Now }
     }

@@ -15,7 +15,7 @@ use crate::core::replica::Replica;
 use crate::core::timekeeper::Pauses;
 
 /// A node is catching up while `fresh` is older than this in a unit that has a quorum. A pending
-/// that has to be settled holds it back for less.
+/// proposal that has to be settled holds it back for less.
 const BEHIND_AFTER: Duration = Duration::from_secs(15);
 
 /// Returns the watermarks that follow from the times at which a unit's replicas are covered.
@@ -114,8 +114,8 @@ impl CatchUp {
         units: impl IntoIterator<Item = Unit>,
         cx: &mut Context<'_>,
     ) {
-        // The record that has replaced a pending may not be durable yet. So this node's own time
-        // is that of a cover, too.
+        // The record that has replaced a pending proposal may not be durable yet. So this node's
+        // own time is that of a cover, too.
         let (unsettled, settled_upto) = &self.own;
         let (suspects, slack) = (cx.replica.engine().suspect_partitions(), self.slack());
         for unit in units {
@@ -182,7 +182,7 @@ impl CatchUp {
             repair.complete_millis = lag(complete);
             repair.fresh_millis = lag(units.iter().map(|(_, it)| it.marks(keyspace).0).min()?);
             let slowest = worst.peers.iter().min_by_key(|cursor| cursor.covered);
-            // If all peers are ahead of the watermark, this node's own damage or pendings hold it.
+            // If all peers are ahead of the watermark, local damage or pending proposals hold it.
             let slowest = slowest.filter(|cursor| cursor.covered <= complete);
             repair.held_back_by = Some(slowest.map_or(me, |cursor| cursor.node));
             Some(repair)

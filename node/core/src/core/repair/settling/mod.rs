@@ -16,7 +16,7 @@ use crate::core::job::{Job, JobContext, JobStatus};
 use crate::core::replica::{JobRead, JobWork};
 use window::{Permit, Window};
 
-/// A pending of this age has lost its proposer.
+/// A pending proposal of this age has lost its proposer.
 const ABANDONED_AFTER: Duration = Duration::from_secs(5);
 /// Each further replica waits this much longer, so that they do not compete.
 const STAGGER: Duration = Duration::from_secs(1);
@@ -50,8 +50,8 @@ pub(super) fn is_settled(outcome: &Outcome) -> bool {
     matches!(outcome.status, Status::Ok | Status::NotFound)
 }
 
-/// Settles the keys of this node's replica whose pendings were abandoned, and has the end of its
-/// expired serial values decided.
+/// Settles the keys of this node's replica whose pending proposals were abandoned, and has the end
+/// of its expired serial values decided.
 pub(crate) struct Settler {
     requests: Requests<Purpose>,
     waiting: Vec<(Unit, Key)>,
@@ -61,9 +61,9 @@ pub(crate) struct Settler {
     has_timer: bool,
     is_searching: bool,
     is_finding_future: bool,
-    /// When the first round was. Pendings of unknown age count from then.
+    /// When the first round was. Pending proposals of unknown age count from then.
     started_at: Option<Tick>,
-    /// The unit that was searched for pendings last.
+    /// The unit that was searched for pending proposals last.
     searched: Option<Unit>,
 }
 
@@ -98,7 +98,7 @@ impl Default for Settler {
 }
 
 impl Settler {
-    /// Looks for abandoned pendings. Call it every second.
+    /// Looks for abandoned pending proposals. Call it every second.
     pub(crate) fn handle_round(&mut self, cx: &mut JobContext<'_, '_>) {
         let now = cx.now.tick;
         let started_at = *self.started_at.get_or_insert(now);
@@ -124,7 +124,7 @@ impl Settler {
         self.start_rounds(PACED_ROUNDS, cx);
     }
 
-    /// Searches the next unit whose pendings are not all known.
+    /// Searches the next unit whose pending proposals are not all known.
     fn search(&mut self, cx: &mut Context<'_>) {
         if !self.is_searching
             && let Some((unit, mark, limit)) = cx.replica.pendings.next_unknown(self.searched)
@@ -199,7 +199,7 @@ fn expires_here(unit: Unit, cx: &Context<'_>) -> bool {
     })
 }
 
-/// How long this node leaves a pending to others. Returns `None` if no quorum could settle it.
+/// How long this node leaves a pending proposal to others. `None` if no quorum could settle it.
 fn wait_of(unit: Unit, cx: &Context<'_>) -> Option<Duration> {
     let list = cx
         .placement

@@ -172,7 +172,7 @@ impl Transfers {
         }
     }
 
-    /// Goes on to copy the partitions that hold something, or may.
+    /// Proceeds to copy the partitions that hold something, or may.
     pub(super) fn end_search(&mut self, cx: &mut JobContext<'_, '_>) {
         let Some(mut search) = self.search.take() else {
             return;

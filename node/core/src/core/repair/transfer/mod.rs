@@ -94,7 +94,7 @@ struct Transfer {
     page: Option<(Option<Key>, Blocks)>,
     /// What was refused, and is tried again at the timer.
     paused: Vec<CopyEffect>,
-    /// When to go on with what is paused, or to do without the replicas that do not answer.
+    /// When to resume what is paused, or to do without the replicas that do not answer.
     timer: Tick,
     /// Since when replicas have said that they are busy, and nothing else.
     busy_since: Option<Tick>,
@@ -176,7 +176,7 @@ impl Job for Transfers {
 }
 
 impl Transfers {
-    /// The room that the transfers have taken from the throttle.
+    /// The budget that the transfers have taken from the throttle.
     pub(crate) fn held_bytes(&self) -> u64 {
         self.queue.held_bytes()
     }
@@ -285,7 +285,7 @@ impl Transfers {
         }
         self.search_next(cx);
         self.begin_copies(cx);
-        // Another job may have given back the room that requests wait for.
+        // Another job may have released the budget that requests wait for.
         self.send_queued(cx);
     }
 
@@ -334,7 +334,7 @@ impl Transfers {
         }
     }
 
-    /// Goes on after the log was synced, or could not be. Returns the report.
+    /// Resumes after the log was synced, or could not be. Returns the report.
     pub(crate) fn handle_synced(&mut self, is_synced: bool, cx: &Context<'_>) -> Option<Change> {
         let safety = if is_synced {
             Safety::Synced
@@ -356,7 +356,7 @@ impl Transfers {
         })
     }
 
-    /// Begins the next copies, if there is room.
+    /// Begins the next copies, if there is capacity.
     fn begin_copies(&mut self, cx: &mut JobContext<'_, '_>) {
         self.note_settled(cx);
         while self.has_room()
@@ -439,8 +439,8 @@ fn belongs(keyspace: KeyspaceId, moving: Moving, topology: &Topology) -> bool {
     keyspace.is_some_and(|keyspace| keyspace.assignment == moving.assignment)
 }
 
-/// Lets a copy begin, or go on after a failure, with the old replicas that live. Those that did not
-/// answer in time come last.
+/// Lets a copy begin, or continue after a failure, with the old replicas that live. Those that did
+/// not answer in time come last.
 fn resume(flight: &mut Transfer, silent: &BTreeSet<NodeId>, cx: &Context<'_>) {
     let (nodes, old) = (&flight.list.nodes, flight.old.all());
     let order = cx.peers.order(&flight.list).into_iter();

@@ -30,7 +30,7 @@ impl Queue {
     /// Adds a request.
     pub(super) fn push(&mut self, number: u64, effect: CopyEffect) {
         let value = value_of(&effect);
-        // The others may wait for the room that this value takes.
+        // The others may wait for the budget that this value takes.
         if value.is_some_and(|(key, _)| self.held.contains_key(&(number, key.clone()))) {
             self.queue.push_front((number, effect))
         } else {
@@ -60,7 +60,7 @@ impl Queue {
         self.queue.is_empty()
     }
 
-    /// The room that it has taken from the throttle.
+    /// The budget that it has taken from the throttle.
     pub(super) fn held_bytes(&self) -> u64 {
         self.held.values().sum()
     }

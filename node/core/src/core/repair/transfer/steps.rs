@@ -25,7 +25,7 @@ const PAGE_ENTRIES: u32 = 64;
 const HASHED_KEY_BYTES: usize = 50;
 /// What a digest may read for each of its keys, in bytes. With longer keys, it covers fewer.
 const DIGEST_KEY_BYTES: u32 = 128;
-/// Pause before something that was refused is tried again.
+/// Backoff before something that was refused is tried again.
 const PAUSE: Duration = Duration::from_secs(1);
 /// The shortest backoff after a replica was overloaded. It doubles up to [`PAUSE`].
 const FIRST_BACKOFF: Duration = Duration::from_millis(20);
@@ -74,7 +74,7 @@ impl Transfers {
                 self.drive_copy(number, cx);
             }
             CopyState::Failed => {
-                // It goes on after a pause. Pages from before would then leave keys out.
+                // It resumes after a backoff. Pages from before would then leave keys out.
                 flight.asked.clear();
                 flight.page = None;
                 flight.paused.clear();
@@ -94,7 +94,7 @@ impl Transfers {
         self.ask_copy_key(number, cx.me, key, request, effect, cx);
     }
 
-    /// Sends the requests for which there is time and room.
+    /// Sends the requests for which there is time and capacity.
     pub(super) fn send_queued(&mut self, cx: &mut JobContext<'_, '_>) {
         let now = cx.now.tick;
         while let Some((number, effect)) = self.queue.pop(now, cx.throttle) {
@@ -248,7 +248,7 @@ impl Transfers {
         }
         if flight.list.quorums.spans_regions() {
             // A quorum has the record now. Local reads need it at this replica, and not as a
-            // pending.
+            // pending proposal.
             flight.settled.entry(key.clone()).or_insert(outcome.version);
             let (read, effect) = (
                 RegisterRequest::Read { want: Want::HEAD },
@@ -346,7 +346,7 @@ impl Transfers {
                 );
                 Mark::KeyCopied.meet();
                 flight.copy.take_stored(&key, is_stored);
-                // There is room for one more. At the timer, most would be refused together again.
+                // One more fits now. At the timer, most would be refused together again.
                 let is_install = |it: &CopyEffect| matches!(it, CopyEffect::Install { .. });
                 let next = flight.paused.iter().position(is_install);
                 if let Some(next) = next.map(|at| flight.paused.remove(at)) {
@@ -391,7 +391,7 @@ impl Transfers {
         self.drive_copy(number, cx);
     }
 
-    /// Gives back the room of a key that is done.
+    /// Releases the budget of a key that is done.
     fn release_key(&mut self, number: u64, key: &Key, cx: &mut JobContext<'_, '_>) {
         let flight = self.running.get(&number);
         if flight.is_none_or(|flight| !flight.copy.is_open(key)) {
@@ -427,8 +427,8 @@ impl Transfers {
         }
     }
 
-    /// Handles the timer of a copy: goes on with what is paused, or does without the replicas that
-    /// do not answer.
+    /// Handles the timer of a copy: resumes what is paused, or does without the replicas that do
+    /// not answer.
     pub(super) fn copy_timeout(&mut self, number: u64, cx: &mut JobContext<'_, '_>) {
         if self.failed.contains(&number) && !self.has_room() {
             return self.set_copy_timer(number, cx.now.tick + PAUSE, cx);

@@ -75,7 +75,7 @@ async fn keep_dialling(
             continue;
         }
         // Several short attempts find a healed network sooner than a long one, which repeats its
-        // packets more and more rarely. Across an ocean, a short one has no time for a lost packet.
+        // packets more and more rarely. Across a WAN, a short one has no time for a lost packet.
         let is_short = failures < 4 && !shared.regions.borrow().is_remote(node);
         let attempt = shared.settings.connect_attempt * if is_short { 1 } else { 2 };
         let next = Instant::now() + attempt.min(LONGEST_PAUSE);

@@ -36,7 +36,7 @@ use crate::core::{Input, ReplyTo};
 use crate::shell::thread::spawn_local;
 use handshake::Lane;
 
-/// Frames above this size in bytes go on the second stream.
+/// Frames above this size in bytes use the second stream.
 const SMALL_FRAME: usize = 64 << 10;
 
 /// Maximum size in bytes of the frames that wait on a stream. Requests beyond it are refused.

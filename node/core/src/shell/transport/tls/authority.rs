@@ -16,16 +16,16 @@ use super::{ANY_NODE, Expiry, TlsError, certificates, client_verifier, node_name
 use crate::config::ip_of;
 use crate::shell::wall_clock::system_time;
 
-/// Default validity of an authority's certificate in days.
+/// Default validity of a CA's certificate in days.
 pub const AUTHORITY_DAYS: u32 = 3_650;
 /// Default validity of a node's or a client's certificate in days.
 pub const CERTIFICATE_DAYS: u32 = 365;
 const DAY: Duration = Duration::from_secs(86_400);
 /// The only name in the certificate of an invitation. It is no right, so its owner has none.
 const INVITED: &str = "dunlin:invited";
-/// Number of authorities that may stand between the cluster's authority and a certificate.
+/// Number of CAs that may stand between the cluster's CA and a certificate.
 const BETWEEN: u8 = 1;
-/// How the name of an authority begins. Those that commit 70e4cc7 made have no more than this.
+/// How the name of a CA begins. Those that commit 70e4cc7 made have no more than this.
 const NAME: &str = "Dunlin cluster CA";
 
 /// The certificate authority of a cluster, with its private key.
@@ -38,7 +38,7 @@ pub struct ClusterCa {
     expiry: Expiry,
     /// Validity of the certificates that it issues.
     lasting: Duration,
-    /// Whether another authority vouches for this one.
+    /// Whether another CA vouches for this one.
     is_delegate: bool,
 }
 
@@ -60,12 +60,12 @@ impl std::fmt::Debug for CertifiedKey {
 }
 
 impl ClusterCa {
-    /// Creates an authority that is valid for [`AUTHORITY_DAYS`].
+    /// Creates a CA that is valid for [`AUTHORITY_DAYS`].
     pub fn create() -> Result<Self, TlsError> {
         Self::create_for(AUTHORITY_DAYS)
     }
 
-    /// Creates an authority that is valid for `days`.
+    /// Creates a CA that is valid for `days`.
     pub fn create_for(days: u32) -> Result<Self, TlsError> {
         let key = KeyPair::generate()?;
         let mut params = authority_params(&name_of(&key), BETWEEN)?;
@@ -73,8 +73,8 @@ impl ClusterCa {
         Self::load(&params.self_signed(&key)?.pem(), &key.serialize_pem())
     }
 
-    /// Creates an authority for which this one vouches, and which ends with it. It can certify
-    /// nodes and clients, but no other authority.
+    /// Creates a CA for which this one vouches, and which expires with it. It can certify nodes and
+    /// clients, but no other CA.
     pub fn delegate(&self) -> Result<Self, TlsError> {
         let key = KeyPair::generate()?;
         let mut params = authority_params(&name_of(&key), 0)?;
@@ -85,7 +85,7 @@ impl ClusterCa {
         Self::load_delegate(&cert.pem(), &key.serialize_pem())
     }
 
-    /// Reads an authority that [`delegate`](Self::delegate) created.
+    /// Reads a CA that [`delegate`](Self::delegate) created.
     pub fn load_delegate(cert_pem: &str, key_pem: &str) -> Result<Self, TlsError> {
         Ok(Self {
             is_delegate: true,
@@ -93,10 +93,10 @@ impl ClusterCa {
         })
     }
 
-    /// Reads an authority from the PEM texts of its certificate and its key.
+    /// Reads a CA from the PEM texts of its certificate and its key.
     pub fn load(cert_pem: &str, key_pem: &str) -> Result<Self, TlsError> {
         let key = KeyPair::from_pem(key_pem)?;
-        // Certificates that we issue name the authority like this, so its own must say the same.
+        // Certificates that we issue name the CA like this, so its own must say the same.
         let given = roots(cert_pem)?;
         let mut known = None;
         for name in [name_of(&key), NAME.to_owned()] {
@@ -119,14 +119,14 @@ impl ClusterCa {
         })
     }
 
-    /// Sets the validity of the certificates that it issues. None outlives the authority itself.
+    /// Sets the validity of the certificates that it issues. None outlives the CA itself.
     #[must_use]
     pub fn issuing_for(self, days: u32) -> Self {
         let lasting = DAY * days;
         Self { lasting, ..self }
     }
 
-    /// The name of the authority that vouches for this one, in DER. That may be itself.
+    /// The name of the CA that vouches for this one, in DER. That may be itself.
     pub fn authority(&self) -> Result<Vec<u8>, TlsError> {
         Ok(fields::of_first(&self.cert_pem)?.issuer)
     }
@@ -168,7 +168,7 @@ impl ClusterCa {
     }
 
     /// Returns whether the cluster's issuer, which this is, should replace a node's certificate:
-    /// two thirds of its time are over, or the operator has replaced the authority since.
+    /// two thirds of its time are over, or the operator has replaced the CA since.
     pub fn should_renew(&self, chain_pem: &str, now: Millis) -> Result<bool, TlsError> {
         let (chain, issuer) = (
             certificates(chain_pem, "certificate")?,
@@ -177,8 +177,8 @@ impl ClusterCa {
         let last = chain.last().ok_or(TlsError::NoCertificate)?;
         let mut own = fields::of_der(&chain[0])?;
         if fields::of_der(last)?.issuer != issuer.issuer {
-            // An issuer of the old authority must not undo what the operator did by hand. Only then
-            // does the operator's clock tell both times.
+            // An issuer of the old CA must not undo what the operator did by hand. Only then does
+            // the operator's clock tell both times.
             let is_by_hand = chain.len() == 1;
             return Ok(!is_by_hand || issuer.begin > own.begin);
         }
@@ -186,7 +186,7 @@ impl ClusterCa {
             // It was backdated.
             own.begin = own.begin.max(own.end - self.lasting - DAY);
         }
-        // A new certificate may end together with the issuer, and would not last longer.
+        // A new certificate may expire together with the issuer, and would not last longer.
         Ok(own.is_old(now) && own.end < issuer.end)
     }
 
@@ -200,7 +200,7 @@ impl ClusterCa {
         })
     }
 
-    /// Issues the certificate of a node that has drawn its key itself. Returns a PEM text.
+    /// Issues the certificate of a node that has generated its key itself. Returns a PEM text.
     pub fn certify_node(
         &self,
         node: NodeId,
@@ -291,12 +291,12 @@ impl ClusterCa {
         })
     }
 
-    /// When a certificate ends that is issued now.
+    /// When a certificate issued now expires.
     fn end(&self) -> Millis {
         system_time() + self.lasting
     }
 
-    /// Returns a certificate, and the authority's own one if another authority vouches for it.
+    /// Returns a certificate, and the CA's own one if another CA vouches for it.
     fn sign(
         &self,
         name: &str,
@@ -338,15 +338,15 @@ fn bare_host(written: &str) -> String {
     )
 }
 
-/// Returns the name of a new authority. Each has its own. A certificate of another one then fails
-/// with "unknown issuer", not with "bad signature".
+/// Returns the name of a new CA. Each has its own. A certificate of another one then fails with
+/// "unknown issuer", not with "bad signature".
 fn name_of(key: &KeyPair) -> String {
     let mark = &blake3::hash(key.public_key_raw()).to_hex()[..8];
     format!("{NAME} {mark}")
 }
 
-/// What the certificate of the authority with this name says, apart from its validity. `between` is
-/// the number of authorities that may stand between this one and the certificates of others.
+/// What the certificate of the CA with this name says, apart from its validity. `between` is the
+/// number of CAs that may stand between this one and the certificates of others.
 fn authority_params(name: &str, between: u8) -> Result<CertificateParams, TlsError> {
     let mut params = CertificateParams::new(Vec::new())?;
     params.distinguished_name.push(DnType::CommonName, name);

@@ -40,8 +40,8 @@ impl Expiry {
         )
     }
 
-    /// Says when the certificate ends, as the rest of a sentence. Returns `None` if that is further
-    /// away than [`WARNING`](Self::WARNING).
+    /// Says when the certificate expires, as the rest of a sentence. Returns `None` if that is
+    /// further away than [`WARNING`](Self::WARNING).
     pub fn warning(self, now: Millis) -> Option<String> {
         let left = self.at().since(now);
         match left.as_secs() / 86_400 {

@@ -1,4 +1,4 @@
-//! The keys of nodes, which they draw themselves.
+//! The keys of nodes, which they generate themselves.
 
 use rcgen::{KeyPair, PKCS_ECDSA_P256_SHA256, PKCS_ED25519, PublicKeyData, SignatureAlgorithm};
 use rustls::pki_types::PrivateKeyDer;
@@ -11,7 +11,7 @@ use super::{TlsError, certificates, provider};
 const POINT_LEN: usize = 65;
 const POINT_TAG: u8 = 4;
 
-/// Draws a private key. Returns it as a PEM text: a secret.
+/// Generates a private key. Returns it as a PEM text: a secret.
 pub fn draw_key() -> Result<String, TlsError> {
     Ok(KeyPair::generate()?.serialize_pem())
 }

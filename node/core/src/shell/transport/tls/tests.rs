@@ -107,7 +107,7 @@ fn certificates_end_in_time_and_not_after_their_authority() {
     let short = ClusterCa::create_for(20).expect("made");
     assert_eq!(days(&short), 20);
 
-    // An invitation ends by another clock, which may be far behind.
+    // An invitation expires by another clock, which may be far behind.
     let early = Millis((now.0 - 2 * DAY) / 1_000 * 1_000);
     let invited = short.issue_invitation(early).expect("issued");
     let found = Expiry::of_pem(&invited.cert_pem).expect("readable");
@@ -173,7 +173,7 @@ fn what_the_issuer_certifies_fits_and_is_renewed_in_time() {
             assert_eq!(due.expect("readable"), is_due, "{days}");
         }
     }
-    // Nothing lasts longer than the authority.
+    // Nothing lasts longer than the CA.
     let short = ClusterCa::create_for(20).expect("made");
     let made = short.delegate().expect("made");
     let last = made.issue_node(NodeId(7), &[]).expect("issued");

@@ -77,7 +77,7 @@ impl World {
         known.max_by_key(|topology| topology.epoch).expect("nodes")
     }
 
-    /// Whether nothing moves, and every replica is sound.
+    /// Whether nothing moves, and every replica is healthy.
     fn is_sound(&self) -> bool {
         let (topology, members) = (self.newest(), self.members.as_ref());
         let partitions = topology.assignments.iter().flat_map(|a| &a.partitions);
