@@ -146,7 +146,7 @@ pub(crate) fn create(
     };
     next.next_keyspace = KeyspaceId(id.0 + 1);
     next.keyspaces.push(keyspace);
-    check_room(next)
+    check_size(next)
 }
 
 /// Changes settings of a keyspace. If it gets another replication rule, its partitions move.
@@ -185,7 +185,7 @@ pub(crate) fn alter(
     let assignment = assign(next, rule, partitions)?;
     keyspace.assignment = assign_alone(next, &keyspace, assignment);
     next.keyspaces[place] = keyspace;
-    check_room(next)
+    check_size(next)
 }
 
 /// Gives a keyspace another name. Its partitions get a new number, so that a replica that knows of
@@ -331,7 +331,7 @@ pub(crate) fn rule_of(topology: &Topology, keyspace: &Keyspace) -> Rule {
 
 /// Checks that the topology is not too large. While partitions move, it has up to twice as many
 /// replicas.
-pub(crate) fn check_room(next: &Topology) -> Result<(), ChangeError> {
+pub(crate) fn check_size(next: &Topology) -> Result<(), ChangeError> {
     match encode_topology(next).len() {
         len if len > MAX_TOPOLOGY_BYTES / 2 => Err(KeyspaceError::NoRoom.into()),
         _ => Ok(()),

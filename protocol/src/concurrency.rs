@@ -206,15 +206,15 @@ impl ConcurrencyLimit {
 
     /// Counts a request as in flight, unless the limit is reached.
     pub fn try_begin(&mut self, ticket: Ticket) -> bool {
-        let has_room = self.in_flight < self.limit;
-        if has_room {
+        let has_capacity = self.in_flight < self.limit;
+        if has_capacity {
             self.in_flight += usize::from(ticket.weight);
             if let Some(bucket) = ticket.bucket {
                 self.buckets[usize::from(bucket)] += 1;
             }
         }
         self.window.peak = self.window.peak.max(self.in_flight);
-        has_room
+        has_capacity
     }
 
     /// Notes that the nodes have refused a request in flight for overload.

@@ -7,12 +7,12 @@ use bytes::{Bytes, BytesMut};
 use crate::version::Version;
 
 /// Memory in bytes for the first small messages.
-const ROOM: usize = 32 << 10;
+const CAPACITY: usize = 32 << 10;
 /// More memory in bytes than this leaves with the message that needed it. Otherwise an idle stream
 /// would keep it.
-const MOST_ROOM: usize = 2 * ROOM;
+const MAX_CAPACITY: usize = 2 * CAPACITY;
 /// Size in bytes of a message's small fields together, usually.
-const LITTLE_ROOM: usize = 4 << 10;
+const SMALL_BYTES: usize = 4 << 10;
 
 /// Encoded messages that wait to be sent. It shares the memory of large values with the messages
 /// that they came from, and copies everything else.
@@ -55,9 +55,9 @@ impl Outgoing {
 
     /// Appends a copy of some bytes.
     pub fn put(&mut self, bytes: &[u8]) {
-        if bytes.len() >= LITTLE_ROOM {
+        if bytes.len() >= SMALL_BYTES {
             // Otherwise, the next field would move the whole value to a larger place.
-            self.rest.reserve(bytes.len() + LITTLE_ROOM);
+            self.rest.reserve(bytes.len() + SMALL_BYTES);
         }
         self.rest.extend_from_slice(bytes);
     }
@@ -84,8 +84,8 @@ impl Outgoing {
         write: impl FnOnce(&mut Self),
         complete: impl FnOnce(&mut [u8], usize) -> Result<(), E>,
     ) -> Result<(), E> {
-        if self.rest.is_empty() && self.rest.capacity() < LITTLE_ROOM {
-            self.rest.reserve(ROOM);
+        if self.rest.is_empty() && self.rest.capacity() < SMALL_BYTES {
+            self.rest.reserve(CAPACITY);
         }
         let (start, len) = (self.rest.len(), self.len());
         self.is_framing = true;
@@ -98,7 +98,7 @@ impl Outgoing {
             self.large.clear();
             self.shared_len = len - start;
         }
-        if !self.large.is_empty() || self.rest.capacity() > MOST_ROOM {
+        if !self.large.is_empty() || self.rest.capacity() > MAX_CAPACITY {
             self.cut_pieces();
         }
         completed
@@ -107,7 +107,7 @@ impl Outgoing {
     /// Moves large values, and what precedes them, to the pieces.
     fn cut_pieces(&mut self) {
         let len = self.len();
-        let is_too_roomy = self.rest.capacity() > MOST_ROOM;
+        let is_oversized = self.rest.capacity() > MAX_CAPACITY;
         let mut cut = 0;
         for (at, value) in self.large.drain(..) {
             let pieces = [self.rest.split_to(at - cut).freeze(), value];
@@ -115,7 +115,7 @@ impl Outgoing {
             self.pieces.extend(pieces);
             cut = at;
         }
-        if is_too_roomy {
+        if is_oversized {
             let rest = std::mem::take(&mut self.rest).freeze();
             self.pieces
                 .extend(Some(rest).filter(|rest| !rest.is_empty()));
@@ -194,7 +194,7 @@ mod tests {
 
     /// A frame of small parts and of large values.
     fn frame() -> impl Strategy<Value = Vec<(bool, Vec<u8>)>> {
-        let len = prop_oneof![20 => 1usize..40, 1 => Just(MOST_ROOM)];
+        let len = prop_oneof![20 => 1usize..40, 1 => Just(MAX_CAPACITY)];
         let part = (any::<bool>(), any::<u8>(), len).prop_map(|(is_large, first, len)| {
             let bytes = (0..len).map(|at| first.wrapping_add(at as u8));
             (is_large, bytes.collect())

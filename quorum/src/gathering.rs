@@ -172,7 +172,7 @@ impl Gathering {
             return self.finish(GatherEnding::Failed(failure));
         }
         self.hedge_at = Some(now + self.speculate_after);
-        self.go_on(true);
+        self.advance(true);
     }
 
     /// Takes the answer to a request, or the reason why there is none.
@@ -181,7 +181,7 @@ impl Gathering {
             return;
         }
         let answer = answer.and_then(|it| match PartitionSet::decode(&it.suspect) {
-            Some(suspect) if self.is_sound(&it.share) => Ok((suspect, it.share)),
+            Some(suspect) if self.is_valid(&it.share) => Ok((suspect, it.share)),
             _ => Err(Status::BadFrame),
         });
         let (mut split_off, mut counts) = (Vec::new(), false);
@@ -213,7 +213,7 @@ impl Gathering {
         if counts {
             self.shares[request] = answer.ok().map(|(_, share)| share);
         }
-        self.go_on(has_failed);
+        self.advance(has_failed);
     }
 
     /// Call this when the time of [`poll_timeout`](Self::poll_timeout) has come.
@@ -255,7 +255,7 @@ impl Gathering {
 
     /// Ends if it can or must. Otherwise asks more replicas, if some may be missing. That looks at
     /// every group, and a large cluster has thousands of them.
-    fn go_on(&mut self, lacks_replicas: bool) {
+    fn advance(&mut self, lacks_replicas: bool) {
         if self.groups.iter().all(|group| group.candidates.is_met()) {
             let ending = self.merge();
             return self.finish(ending);
@@ -308,7 +308,7 @@ impl Gathering {
     }
 
     /// Whether a share is of the right kind and in order, and begins where it should.
-    fn is_sound(&self, share: &Share) -> bool {
+    fn is_valid(&self, share: &Share) -> bool {
         match (&self.goal, share) {
             (
                 Goal::Keys {

@@ -140,7 +140,7 @@ impl Scan {
             return;
         }
         match page {
-            Ok(page) if self.is_sound(&page) => {
+            Ok(page) if self.is_valid(&page) => {
                 self.candidates.answer(replica);
                 self.pages.push((replica, page));
                 if self.candidates.is_met() {
@@ -232,7 +232,7 @@ impl Scan {
     }
 
     /// Whether a page is in order, begins where it should, and makes progress.
-    fn is_sound(&self, page: &ReplicaPage) -> bool {
+    fn is_valid(&self, page: &ReplicaPage) -> bool {
         let place = |e: &PageEntry| (e.partition, e.key.clone());
         let begins = match (page.entries.first(), &self.plan.after) {
             (Some(first), Some(after)) => place(first) > *after,

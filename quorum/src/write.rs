@@ -53,9 +53,9 @@ pub struct Write {
     may_be_stored: bool,
     is_superseded: bool,
     /// How long to wait for answers that only tell whether the write was tried.
-    patience: Duration,
+    timeout: Duration,
     /// When that wait ends.
-    hurry_at: Option<Tick>,
+    wait_until: Option<Tick>,
     status: Option<Status>,
     ended: bool,
     /// Replicas that the record was not sent to yet.
@@ -78,8 +78,8 @@ impl Write {
             failed: ReplicaSet::EMPTY,
             may_be_stored: false,
             is_superseded: false,
-            patience: Duration::from_millis(20),
-            hurry_at: None,
+            timeout: Duration::from_millis(20),
+            wait_until: None,
             status: None,
             ended: false,
             unsent: ReplicaSet::EMPTY,
@@ -90,8 +90,8 @@ impl Write {
     /// Sets how long the write waits for the remaining replicas when the key turns out to be
     /// serial. If none of them stored the record, the write is not tried.
     #[inline]
-    pub fn with_patience(mut self, patience: Duration) -> Self {
-        self.patience = patience;
+    pub fn with_patience(mut self, timeout: Duration) -> Self {
+        self.timeout = timeout;
         self
     }
 
@@ -139,7 +139,7 @@ impl Write {
 
     /// Call this when the time of [`poll_timeout`](Self::poll_timeout) has come.
     pub fn handle_timeout(&mut self, now: Tick) {
-        if self.hurry_at.is_some_and(|at| at <= now) && !self.ended {
+        if self.wait_until.is_some_and(|at| at <= now) && !self.ended {
             Mark::WriteTurnsSerial.meet();
             self.finish(WriteEnding::GoSerial { tried: true });
         }
@@ -177,9 +177,9 @@ impl Write {
     /// The time at which to call [`handle_timeout`](Self::handle_timeout), or `None` if the write
     /// is done.
     pub fn poll_timeout(&self) -> Option<Tick> {
-        let hurry_at = self.hurry_at.filter(|_| !self.ended);
+        let wait_until = self.wait_until.filter(|_| !self.ended);
         let deadline = self.target.deadline;
-        (!self.is_over()).then_some(hurry_at.map_or(deadline, |at| at.min(deadline)))
+        (!self.is_over()).then_some(wait_until.map_or(deadline, |at| at.min(deadline)))
     }
 
     /// Whether the write has ended and sends nothing more.
@@ -239,7 +239,7 @@ impl Write {
         if !self.is_impossible() {
             if refused {
                 // The remaining replicas may hang, and a proposer needs no more than a quorum.
-                self.hurry_at.get_or_insert(now + self.patience);
+                self.wait_until.get_or_insert(now + self.timeout);
             }
             return;
         }
@@ -261,7 +261,7 @@ impl Write {
             Mark::WriteTurnsSerial.meet();
             return self.finish(WriteEnding::GoSerial { tried });
         }
-        self.hurry_at.get_or_insert(now + self.patience);
+        self.wait_until.get_or_insert(now + self.timeout);
     }
 
     fn is_indefinite(&self) -> bool {

@@ -36,10 +36,10 @@ impl Random {
     /// Returns any number.
     pub(crate) fn next(&mut self) -> u64 {
         let [s0, s1, s2, s3] = self.state;
-        let drawn = s0.wrapping_add(s3).rotate_left(23).wrapping_add(s0);
+        let picked = s0.wrapping_add(s3).rotate_left(23).wrapping_add(s0);
         let (s2, s3) = (s2 ^ s0, s3 ^ s1);
         self.state = [s0 ^ s3, s1 ^ s2, s2 ^ (s1 << 17), s3.rotate_left(45)];
-        drawn
+        picked
     }
 
     /// Returns a seed for generators that want bytes.
@@ -104,12 +104,12 @@ impl Random {
     /// Returns one of the choices. Each has a weight.
     pub(crate) fn weighted<T: Copy>(&mut self, choices: &[(u64, T)]) -> T {
         let total = choices.iter().map(|(weight, _)| weight).sum();
-        let mut drawn = self.below(total);
+        let mut picked = self.below(total);
         for (weight, choice) in choices {
-            if drawn < *weight {
+            if picked < *weight {
                 return *choice;
             }
-            drawn -= weight;
+            picked -= weight;
         }
         unreachable!("a number below the sum of the weights falls into one of them")
     }

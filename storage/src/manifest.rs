@@ -229,7 +229,7 @@ impl Manifest {
                     (fields.long()?, fields.long()?, fields.long()?);
                 listing.is_cold = fields.byte()? > 0;
             }
-            if !listing.is_sound() || id.0 >= LIMIT {
+            if !listing.is_valid() || id.0 >= LIMIT {
                 return None;
             }
             manifest.segments.insert(id, listing);
@@ -321,8 +321,8 @@ impl Fields<'_> {
             let partition = PartitionId(self.array().map(u16::from_le_bytes)?);
             discards.partitions.insert(partition, self.until()?);
         }
-        let is_sound = discards.count < LIMIT && discards.counted <= discards.count;
-        is_sound.then_some(discards)
+        let is_valid = discards.count < LIMIT && discards.counted <= discards.count;
+        is_valid.then_some(discards)
     }
 
     fn until(&mut self) -> Option<Until> {

@@ -168,26 +168,26 @@ impl Client {
             last: PartitionId((partitioning.count() - 1) as u16),
         };
         let mut waiting = VecDeque::from_iter(names.keys().map(whole));
-        let mut under_way = JoinSet::new();
+        let mut in_flight = JoinSet::new();
         let (mut doubtful, mut count, mut paced_at) = (Vec::new(), 0, Instant::now());
         let mut most = MAX_WINDOW;
         loop {
             let window = self.comparison_window().min(most);
-            while under_way.len() < window
+            while in_flight.len() < window
                 && let Some(mut span) = waiting.pop_front()
             {
                 let (client, unit) = (self.clone(), span.first);
                 if let Some(rest) = span.split_after(last_alike(&topology, unit, span.last)) {
                     waiting.push_front(rest);
                 }
-                under_way.spawn(boxed(async move {
+                in_flight.spawn(boxed(async move {
                     if paced_at > Instant::now() {
                         sleep_until(paced_at).await;
                     }
                     (window, span.clone(), client.compare_page(span).await)
                 }));
             }
-            let Some(joined) = under_way.join_next().await else {
+            let Some(joined) = in_flight.join_next().await else {
                 break;
             };
             let (window, span, page) =
@@ -209,7 +209,7 @@ impl Client {
             rest.into_iter().for_each(|it| waiting.push_front(it));
             count += doubts.len();
             doubtful.extend((!doubts.is_empty()).then_some((unit, doubts)));
-            if count >= MAX_DOUBTFUL || under_way.is_empty() && waiting.is_empty() {
+            if count >= MAX_DOUBTFUL || in_flight.is_empty() && waiting.is_empty() {
                 self.resolve(&mut doubtful).await?;
                 count = 0;
                 for (unit, doubts) in doubtful.drain(..) {
@@ -362,8 +362,8 @@ impl Client {
 impl Comparison {
     fn add(&mut self, keyspace: &str, doubts: Doubts) {
         self.difference_count += doubts.len() as u64;
-        let room = MAX_NAMED - self.differences.len();
-        let named = doubts.into_iter().take(room).map(|(key, it)| Difference {
+        let free = MAX_NAMED - self.differences.len();
+        let named = doubts.into_iter().take(free).map(|(key, it)| Difference {
             keyspace: keyspace.to_owned(),
             key,
             behind: it.behind,

@@ -318,7 +318,7 @@ impl Client {
 
     /// Fails with `KEYSPACE_FULL` if the quota of a keyspace does not allow `bytes` more. Only what
     /// nodes tell soon counts as held.
-    pub(crate) async fn check_room(&self, keyspace: &Keyspace, bytes: u64) -> Result<(), Error> {
+    pub(crate) async fn check_quota(&self, keyspace: &Keyspace, bytes: u64) -> Result<(), Error> {
         let (name, most, mut held) = (&keyspace.name, keyspace.max_bytes, 0);
         if most == 0 {
             return Ok(());

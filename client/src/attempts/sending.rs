@@ -72,7 +72,7 @@ impl Attempts {
             }
             // Nothing happened under an earlier id, so it can be replaced.
             Kind::Write(IdSource::Client) if !self.is_tried() => {
-                self.operation.op_id = session.draw_above(self.floor, node, now)?;
+                self.operation.op_id = session.generate_above(self.floor, node, now)?;
                 if let Some(time) = self.expires_at {
                     expire_at(&mut self.operation.action, time, self.operation.op_id);
                 }

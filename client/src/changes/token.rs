@@ -172,10 +172,10 @@ impl FromStr for ChangeToken {
                 [] => None,
                 rest => Some(Round::decode(rest)?.into()),
             };
-            let (mut marks, mut room) = (Vec::new(), MAX_SET_BYTES);
+            let (mut marks, mut budget) = (Vec::new(), MAX_SET_BYTES);
             for (set, mark) in encoded {
                 let set = PartitionSet::decode(&set)?;
-                room = room.checked_sub(set.byte_len())?;
+                budget = budget.checked_sub(set.byte_len())?;
                 marks.push((set, mark));
             }
             Some(Self {
@@ -243,12 +243,9 @@ mod tests {
         assert_eq!(text, "AZPPR9MRmVio277OONOUwpGSxAUBAAD_D5MBA5GSAZJaCSa1ybQ");
         assert_eq!(format!(" \"{text}\"\n").parse(), Ok(token));
         for at in 0..text.len() {
-            let (before, behind) = text.split_at(at);
-            let other = if behind.starts_with('x') { 'y' } else { 'x' };
-            for wrong in [
-                before.to_owned(),
-                format!("{before}{other}{}", &behind[1..]),
-            ] {
+            let (before, after) = text.split_at(at);
+            let other = if after.starts_with('x') { 'y' } else { 'x' };
+            for wrong in [before.to_owned(), format!("{before}{other}{}", &after[1..])] {
                 assert_eq!(wrong.parse::<ChangeToken>(), Err(ParseTokenError));
             }
         }

@@ -133,9 +133,9 @@ impl Upload {
                 // A failure ends the upload even while the source has nothing.
                 let count = window.poll(context)?;
                 // What all uploads hold beyond the usual is bounded together.
-                let has_room = count < MIN_WINDOW
+                let has_capacity = count < MIN_WINDOW
                     || count < window.size && self.core.has_spare_chunk_capacity(self.keyspace);
-                if !has_room {
+                if !has_capacity {
                     return Poll::Pending;
                 }
                 let piece = ready!(source.poll_piece(context, chunk_len as usize));
@@ -197,7 +197,7 @@ impl Upload {
     ) -> Result<(), Error> {
         let is_long = u64::from(chunk.index) * bytes.len() as u64 >= LONG_UPLOAD_BYTES;
         let yields = !self.is_background && (is_long || self.core.has_neighbors(self.keyspace));
-        let _room = self
+        let _permit = self
             .core
             .reserve_chunk(self.keyspace, bytes.len(), yields)
             .await;

@@ -108,14 +108,14 @@ impl Core {
     /// goes where its single operation would.
     fn group(&self, terms: &BatchTerms, items: &[BatchItem]) -> Vec<Group> {
         let (topology, mut groups) = (&terms.topology, Vec::<Group>::new());
-        let has_room = |it: &Group| it.items.len() < Batch::MAX_KEYS && it.bytes < FULL_BYTES;
+        let has_capacity = |it: &Group| it.items.len() < Batch::MAX_KEYS && it.bytes < FULL_BYTES;
         for (at, item) in items.iter().enumerate() {
             let partition = topology.partition_of(terms.keyspace, item.key.as_bytes());
             let replicas = topology.replicas(terms.keyspace, partition);
             let is_replica = |node| replicas.is_some_and(|it| it.since(node).is_some());
             let joined = groups
                 .iter()
-                .position(|it| has_room(it) && is_replica(it.node));
+                .position(|it| has_capacity(it) && is_replica(it.node));
             let index = joined.or_else(|| {
                 let (nodes, _) = self.route(
                     &terms.operation(item),
@@ -129,7 +129,7 @@ impl Core {
                 let node = nodes.into_iter().min_by_key(is_failing)?;
                 groups
                     .iter()
-                    .position(|it| has_room(it) && it.node == node)
+                    .position(|it| has_capacity(it) && it.node == node)
                     .or_else(|| {
                         groups.push(Group {
                             node,
@@ -172,7 +172,7 @@ impl Core {
             return None;
         }
         let permits = u32::try_from(group.bytes + count * OPERATION_BYTES).ok()?;
-        let _room = self.bytes.try_acquire_many(permits).ok()?;
+        let _permit = self.bytes.try_acquire_many(permits).ok()?;
         let sent = self.ticks.now();
         let (first, until) = self.prepare(terms, &items[group.items[0]], group, sent..deadline)?;
         let item = |(index, at): (usize, &usize)| {

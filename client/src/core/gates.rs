@@ -138,22 +138,22 @@ impl Gates {
                 gate.limit.set_shared(has_neighbors());
             }
             // A short timeout is no overload while the cluster answers quickly.
-            let is_hurried = deadline.since(now) <= 2 * TARGET && gate.limit.latency() < TARGET / 2;
+            let is_urgent = deadline.since(now) <= 2 * TARGET && gate.limit.latency() < TARGET / 2;
             if gate.limit.is_hot(ticket) {
                 return Ok(None);
             } else if gate.limit.try_begin(ticket) {
                 drop(gate);
                 return Ok(Some(Slot::new(shared, ticks, ticket, Some(now))));
-            } else if is_hurried {
+            } else if is_urgent {
                 return Ok(None);
             }
-            let patience = gate.patience(now, deadline);
-            patience.map(|it| (it, gate.enqueue(ticket, now)))
+            let max_wait = gate.max_wait(now, deadline);
+            max_wait.map(|it| (it, gate.enqueue(ticket, now)))
         };
-        if let Some((patience, admitted)) = waiting
-            && let Ok(Ok(mut slot)) = Box::pin(tokio::time::timeout(patience, admitted)).await
+        if let Some((max_wait, admitted)) = waiting
+            && let Ok(Ok(mut slot)) = Box::pin(tokio::time::timeout(max_wait, admitted)).await
             // A busy runtime may report the slot long after the timeout.
-            && ticks.now() <= now + patience + TARGET
+            && ticks.now() <= now + max_wait + TARGET
         {
             slot.since = Some(ticks.now());
             return Ok(Some(slot));
@@ -177,7 +177,7 @@ impl Gates {
 
 impl Gate {
     /// Returns how long a request may wait, and still have the time to complete.
-    fn patience(&self, now: Tick, deadline: Tick) -> Option<Duration> {
+    fn max_wait(&self, now: Tick, deadline: Tick) -> Option<Duration> {
         let (left, usual) = (deadline.since(now), self.limit.latency().max(TARGET));
         let needed = if now < self.careful_until {
             (left - left / 5).min(8 * usual)
@@ -230,9 +230,9 @@ impl Gate {
         for (waiting, is_backlog) in [(&mut self.queue, false), (&mut self.backlog, true)] {
             while waiting.pop_front_if(|it| it.1.is_closed()).is_some() {}
             if let Some((ticket, _)) = waiting.front() {
-                let has_room = self.limit.try_begin(*ticket);
-                self.sample.has_served_backlog |= has_room && is_backlog;
-                return waiting.pop_front_if(|_| has_room);
+                let has_capacity = self.limit.try_begin(*ticket);
+                self.sample.has_served_backlog |= has_capacity && is_backlog;
+                return waiting.pop_front_if(|_| has_capacity);
             }
         }
         None
@@ -389,7 +389,7 @@ impl Admission {
 
 impl Core {
     /// Waits until an operation may be sent, and for its memory.
-    pub(super) async fn wait_for_room(
+    pub(super) async fn wait_for_capacity(
         &self,
         admission: Admission,
         deadline: Tick,
@@ -398,9 +398,9 @@ impl Core {
         let slot =
             entered.map_err(|it| admission.refuse(if it.is_outage { SILENT } else { SHED }))?;
         let size = u32::try_from(OPERATION_BYTES + admission.bytes).unwrap_or(u32::MAX);
-        let room = (self.bytes).acquire_many(size.min(self.options.max_bytes_in_flight));
-        match tokio::time::timeout_at(self.ticks.instant(deadline), room).await {
-            Ok(Ok(room)) => Ok((slot, room)),
+        let permit = (self.bytes).acquire_many(size.min(self.options.max_bytes_in_flight));
+        match tokio::time::timeout_at(self.ticks.instant(deadline), permit).await {
+            Ok(Ok(permit)) => Ok((slot, permit)),
             _ => Err(admission.refuse(CLIENT_OVERLOADED)),
         }
     }

@@ -254,7 +254,7 @@ impl Core {
     }
 
     /// Generates the id of an upload. It is as unique as that of an operation.
-    pub(crate) fn draw_upload_id(&self) -> UploadId {
+    pub(crate) fn new_upload_id(&self) -> UploadId {
         let random = SplitMix::new(self.seed.fetch_add(1, Ordering::Relaxed)).draw();
         UploadId(self.draw_op_id().to_bits() ^ u128::from(random))
     }
@@ -378,8 +378,8 @@ impl Core {
         }
         let deadline = start + timeout;
         let admission = gates::Admission::of(&operation, &options, tried);
-        let (mut slot, mut room) = match self.wait_for_room(admission, deadline).await {
-            Ok(room) => room,
+        let (mut slot, mut permit) = match self.wait_for_capacity(admission, deadline).await {
+            Ok(permit) => permit,
             Err(ended) => return *ended,
         };
 
@@ -409,10 +409,10 @@ impl Core {
         loop {
             // Requests that waited out an outage queue again, so they cause no overload.
             if is_parked && !has_sent && self.is_connected_to_any(attempts.nodes()) {
-                drop(room);
+                drop(permit);
                 is_parked = false;
-                (slot, room) = match Box::pin(self.wait_for_room(admission, deadline)).await {
-                    Ok(room) => room,
+                (slot, permit) = match Box::pin(self.wait_for_capacity(admission, deadline)).await {
+                    Ok(permit) => permit,
                     Err(ended) => return *ended,
                 };
             }

@@ -72,18 +72,18 @@ impl Core {
         }
         // The semaphores are never closed.
         let own = own.acquire_many_owned((len * weight).min(all) as u32).await;
-        let room = self.chunk_bytes.acquire_many(len.min(all) as u32).await;
-        own.ok().zip(room.ok())
+        let shared = self.chunk_bytes.acquire_many(len.min(all) as u32).await;
+        own.ok().zip(shared.ok())
     }
 
     /// Returns whether less than half of the budget for a keyspace's chunks is taken.
     pub(crate) fn has_spare_chunk_capacity(&self, keyspace: KeyspaceId) -> bool {
-        let has_room =
+        let has_capacity =
             |it: &Semaphore| it.available_permits() > self.options.max_bytes_in_flight as usize / 2;
-        has_room(&self.chunk_bytes)
+        has_capacity(&self.chunk_bytes)
             && lock(&self.chunk_shares)
                 .get(&keyspace)
-                .is_none_or(|it| has_room(&it.0))
+                .is_none_or(|it| has_capacity(&it.0))
     }
 
     /// Returns how long one node may take for a chunk, and how long all may take together.
@@ -209,8 +209,8 @@ impl Core {
             let terms = RequestOptions::at(consistency).wire_terms();
             let terms = terms.filter(|_| connection.version >= Version::REGIONS);
             let mut progress = connection.progress();
-            let room = self.options.max_bytes_in_flight as usize;
-            let mut pending = connection.operate(operation, terms, room).ok()?;
+            let capacity = self.options.max_bytes_in_flight as usize;
+            let mut pending = connection.operate(operation, terms, capacity).ok()?;
             loop {
                 let began = Instant::now();
                 let waited = tokio::time::timeout(attempt_timeout, &mut pending).await;

@@ -61,13 +61,13 @@ impl Distribution {
 
 /// Samples the numbers of keys, from 1 to [`Plan::keys`].
 #[derive(Debug)]
-pub(crate) struct Draw {
+pub(crate) struct Sampler {
     keys: u64,
     seed: u64,
     ranks: Option<Zipf<f64>>,
 }
 
-impl Draw {
+impl Sampler {
     pub(crate) fn new(plan: &Plan, distribution: Distribution) -> Self {
         let zipf = || Zipf::new(plan.keys as f64, SKEW).expect("a plan has a key");
         Self {
@@ -101,9 +101,12 @@ mod tests {
             seed,
             ..Plan::new(Workload::Get)
         };
-        let (draw, mut random) = (Draw::new(&plan, distribution), StdRng::seed_from_u64(seed));
+        let (sampler, mut random) = (
+            Sampler::new(&plan, distribution),
+            StdRng::seed_from_u64(seed),
+        );
         let mut counts = vec![0; 1_000];
-        (0..200_000).for_each(|_| counts[draw.next(&mut random) as usize - 1] += 1);
+        (0..200_000).for_each(|_| counts[sampler.next(&mut random) as usize - 1] += 1);
         let mut counts: Vec<_> = counts.into_iter().zip(0..).collect();
         counts.sort_unstable_by(|a, b| b.cmp(a));
         counts

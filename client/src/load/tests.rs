@@ -34,8 +34,8 @@ struct State {
     counts: BTreeMap<Vec<u8>, u64>,
     levels: BTreeMap<Option<String>, u64>,
     value_lens: BTreeMap<usize, u64>,
-    under_way: usize,
-    most_under_way: usize,
+    in_flight: usize,
+    most_in_flight: usize,
     stamps: u64,
 }
 
@@ -62,8 +62,8 @@ impl Store for Fake {
         };
         {
             let mut state = self.state.lock().unwrap();
-            state.under_way += 1;
-            state.most_under_way = state.most_under_way.max(state.under_way);
+            state.in_flight += 1;
+            state.most_in_flight = state.most_in_flight.max(state.in_flight);
         }
         let at = self.start.elapsed();
         let refuses = (self.refuse.0..self.refuse.1).contains(&at);
@@ -74,7 +74,7 @@ impl Store for Fake {
             }
         }
         let mut state = self.state.lock().unwrap();
-        state.under_way -= 1;
+        state.in_flight -= 1;
         if refuses {
             return failed(Status::Unavailable);
         }
@@ -166,7 +166,7 @@ async fn a_closed_loop_keeps_each_client_busy() {
     );
     let state = store.state.lock().unwrap();
     assert_eq!(
-        (state.most_under_way, state.value_lens.clone()),
+        (state.most_in_flight, state.value_lens.clone()),
         (8, BTreeMap::from([(100, 3200)]))
     );
     // The requests are spread over many keys.
@@ -242,7 +242,7 @@ async fn an_open_loop_has_no_more_under_way_than_its_clients() {
     };
     let report = measure(&store, plan).await;
     // Five clients can only send 50 of the 100 requests per second.
-    assert_eq!(store.state.lock().unwrap().most_under_way, 5);
+    assert_eq!(store.state.lock().unwrap().most_in_flight, 5);
     assert_eq!(report.operations + report.not_started, 200);
     assert!(
         (report.per_second - 50.0).abs() <= 3.0,

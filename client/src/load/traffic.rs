@@ -8,7 +8,7 @@ use rand::rngs::StdRng;
 use rand::{Rng, RngExt, SeedableRng};
 
 use super::family::Family;
-use super::pattern::{Draw, Mix, Pattern};
+use super::pattern::{Mix, Pattern, Sampler};
 use super::plan::{Plan, Workload};
 use super::store::{Failed, Request};
 
@@ -69,7 +69,7 @@ pub(crate) struct Traffic {
     plan: Arc<Plan>,
     family: Family,
     mix: Mix,
-    draw: Draw,
+    sampler: Sampler,
     random: StdRng,
     payload: Bytes,
     /// For compare-and-set: the versions of the client's own keys, from `first` on.
@@ -122,7 +122,7 @@ impl Traffic {
         Self {
             family: Family::of(&plan),
             mix: pattern.mix,
-            draw: Draw::new(&plan, pattern.distribution),
+            sampler: Sampler::new(&plan, pattern.distribution),
             plan,
             random,
             payload,
@@ -183,7 +183,7 @@ impl Traffic {
         let number = if hot {
             HOT
         } else {
-            self.draw.next(&mut self.random)
+            self.sampler.next(&mut self.random)
         };
         let key = self.family.key(number);
         let level = if self.plan.workload == Workload::Serial {

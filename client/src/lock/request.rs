@@ -176,7 +176,7 @@ impl LockRequest {
             return Err(invalid("the value of a lock has at most 64 KiB"));
         }
         Ok(Terms {
-            holder: self.client.core.draw_upload_id(),
+            holder: self.client.core.new_upload_id(),
             client: self.client.pinned(),
             key,
             value,

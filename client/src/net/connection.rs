@@ -166,21 +166,21 @@ impl Connection {
         }
     }
 
-    /// Queues an operation. Fails, too, if `room` bytes or more wait to be sent already.
+    /// Queues an operation. Fails, too, if `capacity` bytes or more wait to be sent already.
     pub(crate) fn operate(
         &self,
         operation: &Operation,
         terms: Option<Terms>,
-        room: usize,
+        capacity: usize,
     ) -> Result<PendingReply, Closed> {
-        let id = self.draw_id();
+        let id = self.new_id();
         let lane = usize::from(operation.byte_len() > SMALL_BYTES);
         let lane = match &self.carrier {
             Carrier::Quic(_, lanes) => &lanes[lane],
-            Carrier::Direct(link) => return link.operate(id, lane, operation, terms, room),
+            Carrier::Direct(link) => return link.operate(id, lane, operation, terms, capacity),
         };
         let opcode = terms.map_or(Opcode::ClientOperate, |_| Opcode::ClientOperateAt);
-        self.queue(lane, id, room, |out| {
+        self.queue(lane, id, capacity, |out| {
             write_frame(out, opcode, id, |out| {
                 encode_operation(out, operation, terms.as_ref())
             })
@@ -188,13 +188,13 @@ impl Connection {
     }
 
     /// Like [`operate`](Self::operate), for a batch. Single requests never wait behind batches.
-    pub(crate) fn batch(&self, batch: Batch, room: usize) -> Result<PendingReply, Closed> {
-        let (id, lane) = (self.draw_id(), 1);
+    pub(crate) fn batch(&self, batch: Batch, capacity: usize) -> Result<PendingReply, Closed> {
+        let (id, lane) = (self.new_id(), 1);
         match &self.carrier {
-            Carrier::Quic(_, lanes) => self.queue(&lanes[lane], id, room, |out| {
+            Carrier::Quic(_, lanes) => self.queue(&lanes[lane], id, capacity, |out| {
                 ClientRequest::Batch(batch).write(out, id)
             }),
-            Carrier::Direct(link) => link.batch(id, lane, batch, room),
+            Carrier::Direct(link) => link.batch(id, lane, batch, capacity),
         }
     }
 
@@ -202,7 +202,7 @@ impl Connection {
     pub(crate) fn ask(&self, request: &ClientRequest) -> Result<PendingReply, Closed> {
         // Small replies do not wait behind the pages of a backup.
         let lane = usize::from(request.feed().is_some_and(|asked| asked.wait_millis == 0));
-        let id = self.draw_id();
+        let id = self.new_id();
         match &self.carrier {
             Carrier::Quic(_, lanes) => {
                 let lane = &lanes[lane];
@@ -220,7 +220,7 @@ impl Connection {
         }
     }
 
-    fn draw_id(&self) -> u64 {
+    fn new_id(&self) -> u64 {
         self.next_id.fetch_add(1, Ordering::Relaxed)
     }
 
@@ -228,10 +228,10 @@ impl Connection {
         &self,
         lane: &Arc<Lane>,
         id: u64,
-        room: usize,
+        capacity: usize,
         write: impl FnOnce(&mut Outgoing) -> Result<(), FrameError>,
     ) -> Result<PendingReply, Closed> {
-        lane.queue(id, room, |out| {
+        lane.queue(id, capacity, |out| {
             out.set_version(self.version);
             write_traced(out, self.version, write)
         })
@@ -334,14 +334,14 @@ impl Lane {
     fn queue(
         self: &Arc<Self>,
         id: u64,
-        room: usize,
+        capacity: usize,
         write: impl FnOnce(&mut Outgoing) -> Result<(), FrameError>,
     ) -> Result<PendingReply, Closed> {
         let (sender, receiver) = oneshot::channel();
         let mut state = self.state();
         // The bytes of a request stay here when it is given up. If the node hangs, they would pile
         // up.
-        if state.ended || state.out.len() >= room.max(1) {
+        if state.ended || state.out.len() >= capacity.max(1) {
             return Err(Closed);
         }
         // Callers check that a request fits into a frame, so this is a bug of ours. Nothing was

@@ -117,21 +117,21 @@ impl DirectLink {
         self
     }
 
-    /// Queues an operation, unless `room` bytes or more wait on its lane.
+    /// Queues an operation, unless `capacity` bytes or more wait on its lane.
     pub(super) fn operate(
         &self,
         id: u64,
         lane: usize,
         operation: &Operation,
         terms: Option<Terms>,
-        room: usize,
+        capacity: usize,
     ) -> Result<PendingReply, Closed> {
         let len = REQUEST_BYTES + operation.byte_len();
         let request = match terms {
             Some(terms) => ClientRequest::OperateAt(detached(operation), terms),
             None => ClientRequest::Operate(detached(operation)),
         };
-        self.queue(Call::new(id, len, request), lane, room)
+        self.queue(Call::new(id, len, request), lane, capacity)
     }
 
     /// Like [`operate`](Self::operate), for a batch.
@@ -140,10 +140,14 @@ impl DirectLink {
         id: u64,
         lane: usize,
         batch: Batch,
-        room: usize,
+        capacity: usize,
     ) -> Result<PendingReply, Closed> {
         let len = REQUEST_BYTES + size_of_val(&*batch.items) + batch.byte_len();
-        self.queue(Call::new(id, len, ClientRequest::Batch(batch)), lane, room)
+        self.queue(
+            Call::new(id, len, ClientRequest::Batch(batch)),
+            lane,
+            capacity,
+        )
     }
 
     /// Queues a request that is not an operation.
@@ -159,13 +163,13 @@ impl DirectLink {
         self.queue(Call::new(id, len, request), lane, usize::MAX)
     }
 
-    fn queue(&self, call: Call, lane: usize, room: usize) -> Result<PendingReply, Closed> {
+    fn queue(&self, call: Call, lane: usize, capacity: usize) -> Result<PendingReply, Closed> {
         let (id, (sender, receiver)) = (call.id, oneshot::channel());
         let mut state = self.shared.state();
         let State { lanes, pending, .. } = &mut *state;
         let lane = &mut lanes[lane];
         lane.skip_abandoned(pending);
-        if self.is_closed() || lane.bytes >= room.clamp(1, MAX_WAITING_BYTES) {
+        if self.is_closed() || lane.bytes >= capacity.clamp(1, MAX_WAITING_BYTES) {
             return Err(Closed);
         }
         lane.bytes += call.len;

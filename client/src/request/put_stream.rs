@@ -84,7 +84,7 @@ impl<'a> PutStream<'a> {
             write: Write::put(client, key, Bytes::new()),
             source: Source::reader(source),
             len: Length::default(),
-            upload: client.core.draw_upload_id(),
+            upload: client.core.new_upload_id(),
             is_resumed: false,
         }
     }

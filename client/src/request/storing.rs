@@ -165,7 +165,7 @@ impl Write {
         let sent = async {
             if let Some((keyspace, len)) = topology.keyspace(keyspace).zip(large) {
                 let bytes = len.saturating_add(key.as_bytes().len() as u64);
-                Box::pin(self.draft.client.check_room(keyspace, bytes)).await?;
+                Box::pin(self.draft.client.check_quota(keyspace, bytes)).await?;
             }
             upload.send(source, len).await
         };
@@ -316,7 +316,7 @@ impl IntoFuture for Write {
                 // The cluster's own records cannot be chunked.
                 && self.draft.client.keyspace_id() != Some(KeyspaceId::SYSTEM)
             {
-                let (id, value) = (core.draw_upload_id(), std::mem::take(value));
+                let (id, value) = (core.new_upload_id(), std::mem::take(value));
                 let (len, is_named) = (value.len() as u64, self.draft.client.pin.is_none());
                 let mut source = Source::Memory(value.clone());
                 let taken =

@@ -34,7 +34,7 @@ pub struct Session {
     /// majority has confirmed does that.
     confirmed: Option<(Tick, Millis)>,
     origin: u64,
-    last_drawn: u64,
+    last_id: u64,
     seen: Stamp,
     /// The node that reported `seen`, and when.
     source: (NodeId, Tick),
@@ -64,7 +64,7 @@ impl Session {
             clock: ClusterClock::default(),
             confirmed: None,
             origin,
-            last_drawn: 0,
+            last_id: 0,
             seen: Stamp::ZERO,
             source: (NodeId(0), Tick(0)),
             is_source_gone: false,
@@ -241,7 +241,7 @@ impl Session {
     /// Generates an operation id at the cluster's time, above everything that this client has seen.
     /// Returns `None` if no node was heard yet.
     pub fn draw(&mut self, node: NodeId, now: Tick) -> Option<OpId> {
-        self.draw_above(Stamp::ZERO, node, now)
+        self.generate_above(Stamp::ZERO, node, now)
     }
 
     /// Whether a version that this client has seen comes from a time that the cluster has given
@@ -265,26 +265,26 @@ impl Session {
     }
 
     /// Like [`draw`](Self::draw), for an id that also exceeds `floor`.
-    pub(crate) fn draw_above(&mut self, floor: Stamp, node: NodeId, now: Tick) -> Option<OpId> {
+    pub(crate) fn generate_above(&mut self, floor: Stamp, node: NodeId, now: Tick) -> Option<OpId> {
         let time = self.clock.now(node, now)?;
-        if Millis(self.last_drawn >> 16).since(time) > self.times.redraw_window {
+        if Millis(self.last_id >> 16).since(time) > self.times.redraw_window {
             // The last id came from the clock of a node that is far ahead, and other nodes would
             // refuse an id above it. With another origin, ids can start again at this node's time
             // without a repetition.
             self.origin = self.origin.wrapping_add(OTHER_ORIGIN);
-            self.last_drawn = 0;
+            self.last_id = 0;
         }
         // What this client has seen happened before what it does next, whatever the clocks say.
         let hlc = (time.0.min(Millis::MAX.0) << 16)
             .max(self.seen.max(floor).hlc() + 1)
-            .max(self.last_drawn + 1);
-        self.last_drawn = hlc;
+            .max(self.last_id + 1);
+        self.last_id = hlc;
         Some(OpId::from_hlc(hlc, self.origin))
     }
 
     /// Reserves the ids that follow the last one, for the other writes of its batch.
     pub(crate) fn reserve_ids(&mut self, count: usize) {
-        self.last_drawn = self.last_drawn.saturating_add(count as u64);
+        self.last_id = self.last_id.saturating_add(count as u64);
     }
 
     /// Remembers a stamp, unless it lies too far in the future to come from a node. Carrying such a

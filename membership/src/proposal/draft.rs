@@ -89,10 +89,10 @@ impl Draft {
                 };
                 // All nodes with capacity may be in the wrong zones, or hold the partition already.
                 // Then another one takes it, and `balance_loads` makes up for it.
-                let has_room = short.iter().any(|node| fits(*node));
+                let has_capacity = short.iter().any(|node| fits(*node));
                 let node = self
                     .order(partition)
-                    .find(|node| (!has_room || self.is_short(*node)) && fits(*node))
+                    .find(|node| (!has_capacity || self.is_short(*node)) && fits(*node))
                     .expect("the rule leaves a node for every replica");
                 self.loads[node] += 1;
                 if self.loads[node] == self.quotas[node] {

@@ -62,8 +62,8 @@ pub(super) fn sum(text: &str) -> Result<Duration, Option<&'static str>> {
     let mut rest = unquote(text);
     let (mut sum, mut has_hours) = (Duration::ZERO, false);
     loop {
-        let (number, behind) = split(rest, |c| c.is_ascii_digit() || c == '.');
-        let (unit, behind) = split(behind.trim_start(), char::is_alphabetic);
+        let (number, after) = split(rest, |c| c.is_ascii_digit() || c == '.');
+        let (unit, after) = split(after.trim_start(), char::is_alphabetic);
         if number.is_empty() {
             return Err(None);
         }
@@ -73,7 +73,7 @@ pub(super) fn sum(text: &str) -> Result<Duration, Option<&'static str>> {
         let unit = unit.to_lowercase();
         has_hours |= unit.starts_with('h');
         let term = match unit.as_str() {
-            "" if behind.starts_with(',') => {
+            "" if after.starts_with(',') => {
                 return Err(Some("a comma is ambiguous, so write 1.5h or 1500ms"));
             }
             "" => return Err(Some("a number needs its unit")),
@@ -89,10 +89,10 @@ pub(super) fn sum(text: &str) -> Result<Duration, Option<&'static str>> {
         if sum > LONGEST {
             return Err(Some(TOO_LONG));
         }
-        if behind.is_empty() {
+        if after.is_empty() {
             return Ok(sum);
         }
-        rest = behind.strip_prefix(',').unwrap_or(behind).trim_start();
+        rest = after.strip_prefix(',').unwrap_or(after).trim_start();
     }
 }
 

@@ -12,7 +12,7 @@ const UNKNOWN_LATE: Duration = Duration::from_millis(1_500);
 /// No silence counts as a stall before this.
 const LEAST_STALL: Duration = Duration::from_millis(2);
 /// A node is in trouble once its late requests have taken this long together.
-const PATIENCE: Duration = Duration::from_millis(80);
+const MAX_DELAY: Duration = Duration::from_millis(80);
 /// How long a doubt lasts before an ejection. If the judge itself was paused, it reads the answers
 /// that have waited within this time.
 const CONFIRMATION: Duration = Duration::from_millis(20);
@@ -156,7 +156,7 @@ impl Series {
 
     pub(super) fn failed(&mut self, now: Tick) {
         if let Some(timed) = self.timed.take() {
-            self.owe(now.since(timed.at).max(PATIENCE / 2), now);
+            self.owe(now.since(timed.at).max(MAX_DELAY / 2), now);
             self.end(GIVE_UP, GIVE_UP, now);
         }
     }
@@ -179,11 +179,11 @@ impl Series {
         };
         // A single late answer may be the judge's own fault.
         let most = if is_confirmed {
-            PATIENCE * 2
+            MAX_DELAY * 2
         } else {
-            PATIENCE * 3 / 4
+            MAX_DELAY * 3 / 4
         };
-        self.debt = (self.debt + lost.min(most)).min(PATIENCE * 2);
+        self.debt = (self.debt + lost.min(most)).min(MAX_DELAY * 2);
         self.troubled_at = now;
     }
 
@@ -251,8 +251,8 @@ impl Series {
     /// Whether the node does much worse than is usual for it.
     pub(super) fn is_in_trouble(&self, now: Tick) -> bool {
         match self.timed.filter(|_| self.waited(now) > self.limit()) {
-            Some(late) => self.debt + now.since(late.at) >= PATIENCE,
-            None => self.debt >= PATIENCE,
+            Some(late) => self.debt + now.since(late.at) >= MAX_DELAY,
+            None => self.debt >= MAX_DELAY,
         }
     }
 

@@ -53,8 +53,7 @@ pub struct Combination {
     pub holders: ReplicaSet,
     /// Whether the record is decided, so that it can be answered without a proposal.
     pub stable: bool,
-    /// Whether all views show the current record, and no pending proposal. Then no repair is
-    /// needed.
+    /// Whether all views show the current record, and no pending proposal. Then all are in sync.
     pub uniform: bool,
     /// The highest stamp, reach or ballot in the views. New stamps and ballots must be higher.
     pub seen: Stamp,

@@ -22,7 +22,7 @@ struct Case {
 }
 
 impl Case {
-    fn draw(seed: u64) -> Self {
+    fn generate(seed: u64) -> Self {
         let mut random = SplitMix::new(seed);
         let region = |node| (NodeId(node), (random.draw() % u64::from(REGIONS)) as u16);
         let regions: BTreeMap<_, _> = (0..NODES).map(region).collect();
@@ -95,9 +95,9 @@ impl Case {
 }
 
 /// Whether a set has a part in every majority of a side, as far as that has its data.
-fn meets_majorities(set: ReplicaSet, side: ReplicaSet, sound: ReplicaSet) -> bool {
-    let sound = sound.and(side);
-    !is_majority(side.without(set.and(sound)), side) || set.and(sound) == sound
+fn meets_majorities(set: ReplicaSet, side: ReplicaSet, healthy: ReplicaSet) -> bool {
+    let healthy = healthy.and(side);
+    !is_majority(side.without(set.and(healthy)), side) || set.and(healthy) == healthy
 }
 
 fn is_majority(set: ReplicaSet, of: ReplicaSet) -> bool {
@@ -105,7 +105,7 @@ fn is_majority(set: ReplicaSet, of: ReplicaSet) -> bool {
 }
 
 fn cases() -> impl Iterator<Item = Case> {
-    (0..SEEDS).map(Case::draw)
+    (0..SEEDS).map(Case::generate)
 }
 
 #[test]
@@ -225,7 +225,7 @@ fn followers_survive_the_encoding_and_older_programs_skip_them() {
         replicas
     };
     for seed in 0..SEEDS {
-        let partitions = (seed..=seed + seed % 3).map(|it| Case::draw(it).replicas);
+        let partitions = (seed..=seed + seed % 3).map(|it| Case::generate(it).replicas);
         let wide = (seed < 32).then(|| widest(seed));
         let mut assignment = Assignment::new(3, partitions.chain(wide).collect());
         // Old keeps its followers for a while after the keyspace has lost its home.

@@ -12,7 +12,7 @@ use dunlin_protocol::{
 };
 
 pub(crate) const SPECULATE_AFTER: Duration = Duration::from_nanos(20);
-pub(crate) const PATIENCE: Duration = Duration::from_nanos(30);
+pub(crate) const TIMEOUT: Duration = Duration::from_nanos(30);
 pub(crate) const DEADLINE: Tick = Tick(1000);
 
 pub(crate) fn stamp(n: u64) -> Stamp {

@@ -12,7 +12,7 @@ use dunlin_quorum::{Read, ReadEffect, ReadEnding, Target, Write, WriteEffect, Wr
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
-use crate::cluster::{Cluster, DISK_FULL, PATIENCE, SPECULATE_AFTER, of, record};
+use crate::cluster::{Cluster, DISK_FULL, SPECULATE_AFTER, TIMEOUT, of, record};
 use crate::proposer::Proposer;
 
 /// From this seed on, disks fill up and get space again.
@@ -150,7 +150,7 @@ impl<'a> Model<'a> {
     }
 
     /// Generates a unique stamp, `skew` milliseconds behind the newest.
-    fn draw(&mut self, skew: u64) -> Stamp {
+    fn new_stamp(&mut self, skew: u64) -> Stamp {
         self.now += 1;
         Stamp::new(Millis(self.now - skew), 0, self.now)
     }
@@ -172,14 +172,14 @@ impl<'a> Model<'a> {
         let writes = [2, 5, 10][(self.seed / 12 % 3) as usize];
         let machine = match self.random.random_range(0..20) {
             0 if !self.is_plain() => {
-                let write = self.chance(70).then(|| record(self.draw(0)));
+                let write = self.chance(70).then(|| record(self.new_stamp(0)));
                 return self.begin_serial(self.now, write);
             }
             choice if choice < writes => {
                 let skew = self.random.random_range(0..60);
-                let record = record(self.draw(skew));
+                let record = record(self.new_stamp(skew));
                 let resend = self.chance(10);
-                let mut write = Write::new(target, record.clone(), resend).with_patience(PATIENCE);
+                let mut write = Write::new(target, record.clone(), resend).with_patience(TIMEOUT);
                 write.start();
                 Machine::Write {
                     machine: write,
@@ -206,7 +206,7 @@ impl<'a> Model<'a> {
     }
 
     fn begin_serial(&mut self, started: u64, write: Option<Record>) {
-        let ballot = self.draw(0);
+        let ballot = self.new_stamp(0);
         let proposer = Proposer::new(self.quorums, ballot, write);
         let request = proposer.start();
         self.flights.push(Flight {
@@ -372,7 +372,7 @@ impl<'a> Model<'a> {
     }
 
     fn answer(&mut self, flight: usize, replica: usize, answer: Answer) {
-        let (now, fresh) = (Tick(self.now), self.draw(0));
+        let (now, fresh) = (Tick(self.now), self.new_stamp(0));
         match &mut self.flights[flight].machine {
             Machine::Write { machine, .. } => machine.handle(now, replica, answer),
             Machine::Read(machine) => machine.handle(now, replica, answer),

@@ -7,7 +7,7 @@ use dunlin_quorum::{
     Effect, KeyTally, Read, ReadEnding, Scope, Target, Verdict, Write, WriteEnding,
 };
 
-use crate::cluster::{DEADLINE, PATIENCE, record, stamp};
+use crate::cluster::{DEADLINE, TIMEOUT, record, stamp};
 
 /// Calls `check` with each target, and each way in which its replicas choose among `kinds` answers.
 fn explore(kinds: usize, check: impl Fn(Target, &[usize])) {
@@ -108,7 +108,7 @@ fn a_read_is_answered_only_as_a_single_read_without_a_repair_is() {
     explore(views.len(), |target, choices| {
         let order = Vec::from_iter(0..choices.len());
         let (mut read, mut tally) = (
-            Read::new(target, &order, true, PATIENCE),
+            Read::new(target, &order, true, TIMEOUT),
             KeyTally::default(),
         );
         let (asked, mut verdict) = (target.first_asked(&order), Verdict::Open);

@@ -4,7 +4,7 @@ use dunlin_protocol::register::{RegisterReply, RegisterRequest};
 use dunlin_protocol::{Answer, Failure, Level, Quorums, ReplicaSet, Stamp, Status, Tick};
 use dunlin_quorum::{Target, Write, WriteEffect, WriteEnding};
 
-use crate::cluster::{DEADLINE, PATIENCE, of, record, refused, stamp, timed_out};
+use crate::cluster::{DEADLINE, TIMEOUT, of, record, refused, stamp, timed_out};
 
 /// How a replica answers.
 #[derive(Clone, Copy, Debug)]
@@ -48,7 +48,7 @@ fn write(quorums: Quorums, replicas: usize, alive: ReplicaSet, level: &str, rese
         level,
         deadline: DEADLINE,
     };
-    let mut write = Write::new(target, record(stamp(5)), resend).with_patience(PATIENCE);
+    let mut write = Write::new(target, record(stamp(5)), resend).with_patience(TIMEOUT);
     write.start();
     write
 }
@@ -104,7 +104,7 @@ fn check_attempt(
     assert_eq!(drain(&mut write), ((0..replicas).collect(), None));
     let mut ended = None;
     for (i, (replica, does)) in answers.iter().enumerate() {
-        assert!([Some(DEADLINE), Some(Tick(1) + PATIENCE)].contains(&write.poll_timeout()));
+        assert!([Some(DEADLINE), Some(Tick(1) + TIMEOUT)].contains(&write.poll_timeout()));
         write.handle(Tick(1), *replica, does.answer());
         write.handle(Tick(1), *replica, Confirm.answer());
         if let (_, Some(ending)) = drain(&mut write) {

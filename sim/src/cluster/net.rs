@@ -204,7 +204,7 @@ impl Net {
     /// Returns a random number that the seed decides. A test that uses other random numbers cannot
     /// be repeated.
     pub fn random(&self) -> u64 {
-        self.world.draw()
+        self.world.random_u64()
     }
 
     /// Adds a remark to the timeline that is written if the test fails.

@@ -2,14 +2,14 @@
 //!
 //! This folder only describes faults. [`World`](crate::world::World) makes them happen.
 
-mod draw;
 mod fault;
+mod generate;
 mod sentence;
 
 use std::time::Duration;
 
-pub(crate) use draw::{Drawing, Pace};
 pub use fault::{Fault, Kind, Noise};
+pub(crate) use generate::{Generator, Pace};
 
 use crate::random::Random;
 
@@ -62,13 +62,13 @@ impl Faults {
             Source::Schedule(faults) => faults.clone(),
             Source::Random => {
                 let gap = random.weighted(&[(1, 200), (1, 1_000), (1, 4_000)]);
-                let drawing = Drawing {
+                let generator = Generator {
                     nodes,
                     clients: 3,
                     replicas,
                     pace: Pace::Gap(Duration::from_millis(gap)),
                 };
-                drawing.draw(random)
+                generator.generate(random)
             }
         };
         faults.sort_by_key(|fault| fault.begins);

@@ -118,7 +118,7 @@ impl WallClock {
     }
 
     /// Ends a fault. Others remain.
-    pub(crate) fn mend(&mut self, fault: usize) {
+    pub(crate) fn clear_fault(&mut self, fault: usize) {
         self.steps.retain(|(number, _)| *number != fault);
         self.drifts.retain(|(number, ..)| *number != fault);
     }
@@ -138,11 +138,11 @@ mod tests {
         clock.drift(2, Tick(0), 1_000);
         clock.drift(3, Tick(0), 2_000);
         assert_eq!(clock.read(later).0, right - 50 + 3_000);
-        clock.mend(1);
-        clock.mend(3);
+        clock.clear_fault(1);
+        clock.clear_fault(3);
         assert_eq!(clock.read(later).0, right + 300 + 1_000);
-        clock.mend(0);
-        clock.mend(2);
+        clock.clear_fault(0);
+        clock.clear_fault(2);
         assert_eq!(clock.read(later).0, right);
     }
 }

@@ -170,8 +170,8 @@ impl Hardware {
     }
 
     /// Ends a fault of the disk or the clock. Others remain.
-    pub(crate) fn mend(&mut self, fault: usize) {
-        self.clock.mend(fault);
+    pub(crate) fn clear_fault(&mut self, fault: usize) {
+        self.clock.clear_fault(fault);
         self.slowdowns.remove(&fault);
         if self.shorteners.remove(&fault) && self.shorteners.is_empty() {
             self.disk.shorten_reads(None);

@@ -189,7 +189,7 @@ impl Network {
     }
 
     /// Ends all effects of a fault.
-    pub(crate) fn mend(&mut self, fault: usize) {
+    pub(crate) fn clear_fault(&mut self, fault: usize) {
         self.effects.retain(|(number, _)| *number != fault);
     }
 

@@ -51,8 +51,8 @@ fn left_at(world: &World, node: usize, keyspaces: &[KeyspaceId]) -> Option<Strin
     let mut count = |visited: &Visited<'_>| {
         let register = visited.entry.register;
         // A value with a time to live is about to become a tombstone.
-        let is_lasting = !register.head().tombstone && !register.head().expires_at.is_some();
-        if !register.is_absent() && !is_lasting {
+        let is_permanent = !register.head().tombstone && !register.head().expires_at.is_some();
+        if !register.is_absent() && !is_permanent {
             let body = register.record.map_or(0, |held| held.place.frame_len());
             (keys, bytes) = (keys + 1, bytes + visited.key.len() + body as usize);
             example.get_or_insert_with(|| (visited.key.to_vec(), register));

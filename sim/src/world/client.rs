@@ -34,7 +34,7 @@ impl World {
             .into_iter()
             .map(|it| self.addresses[it - 1].to_string());
         let mut options = Options {
-            seed: Some(self.draw()),
+            seed: Some(self.random_u64()),
             observer: Some(self.witness.of_client(number)),
             ..Options::new(addresses, self.credentials.clone())
         };

@@ -106,7 +106,7 @@ impl World {
             self.machine(gone).lose();
         }
         let gone = gone.map(|it| NodeId(it as u64));
-        let data = DataId(u128::from(self.draw()) << 1 | 1);
+        let data = DataId(u128::from(self.random_u64()) << 1 | 1);
         let by = self.candidate(node, data);
         let change = match gone {
             Some(gone) => Change::Replace { gone, by },
@@ -198,7 +198,7 @@ impl World {
         loop {
             let machines: Vec<_> = self.machines.iter().filter(running).collect();
             if let Some(last) = machines.len().checked_sub(1) {
-                let turn = self.draw() as usize % (last + 1);
+                let turn = self.random_u64() as usize % (last + 1);
                 machines[turn].change(change.clone());
             }
             let until = self.now() + CHANGE_TIMEOUT;

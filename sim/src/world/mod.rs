@@ -324,7 +324,7 @@ impl World {
     }
 
     /// Returns a random number that the seed decides.
-    pub(crate) fn draw(&self) -> u64 {
+    pub(crate) fn random_u64(&self) -> u64 {
         self.random.borrow_mut().next()
     }
 }

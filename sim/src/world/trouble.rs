@@ -286,7 +286,7 @@ impl World {
             network
                 .trace
                 .add(now, "mended", &[number as u64], || number.to_string());
-            network.mend(number);
+            network.clear_fault(number);
         }
         match kind {
             Kind::Crash { node } => self.machine(node).start(by),
@@ -304,7 +304,7 @@ impl World {
             | Kind::SlowDisk { node, .. }
             | Kind::BadReads { node, .. }
             | Kind::ShortReads { node }
-            | Kind::FullDisk { node } => self.machine(node).hardware().mend(number),
+            | Kind::FullDisk { node } => self.machine(node).hardware().clear_fault(number),
             Kind::Partition { .. }
             | Kind::OneWay { .. }
             | Kind::Noise { .. }

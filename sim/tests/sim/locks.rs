@@ -45,11 +45,11 @@ async fn work(net: Net, client: Client, place: usize, ledger: &RefCell<Ledger>, 
     let end = net.elapsed() + 16 * SECOND;
     while net.elapsed() < end {
         let request = client.lock("report").ttl(LEASE);
-        let patience = (net.random() % 4) as u32 * SECOND;
+        let max_wait = (net.random() % 4) as u32 * SECOND;
         let acquired = match net.random() % 4 {
             // The future may be dropped with a request in flight.
-            0 => timeout(patience / 200, request.within(patience)).await.ok(),
-            _ => Some(request.within(patience).await),
+            0 => timeout(max_wait / 200, request.within(max_wait)).await.ok(),
+            _ => Some(request.within(max_wait).await),
         };
         if let Some(Ok(Some(lock))) = acquired {
             let lock = Rc::new(lock);

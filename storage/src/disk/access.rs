@@ -214,7 +214,7 @@ pub(crate) fn grow(file: &dyn DiskFile, len: u64) -> io::Result<()> {
     }
     let grown = match file.preallocate(end, len - end) {
         Err(error) if error.kind() == io::ErrorKind::Unsupported => {
-            write_room(file, end, len - end)
+            fill_with_zeros(file, end, len - end)
         }
         allocated => allocated,
     };
@@ -226,7 +226,7 @@ pub(crate) fn grow(file: &dyn DiskFile, len: u64) -> io::Result<()> {
 }
 
 /// Allocates space by writing zeros, for file systems that have no other way.
-fn write_room(file: &dyn DiskFile, from: u64, len: u64) -> io::Result<()> {
+fn fill_with_zeros(file: &dyn DiskFile, from: u64, len: u64) -> io::Result<()> {
     // If this sync fails, earlier writes may be lost. That is worse than a full disk, so the error
     // has another kind.
     file.sync().map_err(io::Error::other)?;

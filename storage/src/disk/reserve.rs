@@ -22,7 +22,7 @@ pub(crate) struct Reserve {
 
 impl Reserve {
     /// Whether there is space that can be lent.
-    pub(crate) fn has_room(&self) -> bool {
+    pub(crate) fn has_space(&self) -> bool {
         self.len > 0 && !self.is_lent
     }
 
@@ -33,7 +33,7 @@ impl Reserve {
     /// Releases the space to the disk, for maintenance or the log. Returns `false` if there is
     /// none.
     pub(crate) fn lend(&mut self) -> Result<bool, WriteError> {
-        let Some(file) = self.file.as_ref().filter(|_| self.has_room()) else {
+        let Some(file) = self.file.as_ref().filter(|_| self.has_space()) else {
             return Ok(false);
         };
         file.truncate(0).map_err(WriteError::io(RESERVE))?;

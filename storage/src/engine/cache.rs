@@ -60,7 +60,7 @@ impl Engine {
             let mut entries = shard.entries().peekable();
             while entries.peek().is_some() {
                 let mut shard = self.memtable.lock_shard(number);
-                if !shard.cache.has_room() {
+                if !shard.cache.has_space() {
                     break;
                 }
                 let (view, freezes) = (self.view(), shard.freezes);

@@ -196,7 +196,7 @@ impl Engine {
             let mut writer = engine.writer.lock().expect("nobody else has it yet");
             // After damage, the log may end before the position that the file has.
             let marked = engine.store_mark(&mut writer);
-            let started = marked.and_then(|()| engine.make_room(&mut writer));
+            let started = marked.and_then(|()| engine.allocate_space(&mut writer));
             started.map_err(|error| match error {
                 WriteError::Io { file, source } => OpenError::Io { file, source },
                 other => OpenError::Io {

@@ -53,7 +53,7 @@ impl Engine {
             table_entries: tables().map(|table| table.meta().entries).sum(),
             table_memory_bytes: tables().map(|table| table.len_in_memory() as u64).sum(),
             pending_bytes: self.log.pending_bytes(),
-            room_bytes: self.log.room().bytes,
+            room_bytes: self.log.space().bytes,
             writes: counted(&counters.writes),
             refused: counted(&counters.refused),
             batches: counted(&counters.batches),

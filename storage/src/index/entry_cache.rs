@@ -192,7 +192,7 @@ impl EntryCache {
     }
 
     /// Whether there is space without evicting an entry.
-    pub(crate) fn has_room(&self) -> bool {
+    pub(crate) fn has_space(&self) -> bool {
         self.held < self.max_chunks() || !self.sparse.is_empty()
     }
 
@@ -343,7 +343,7 @@ impl EntryCache {
                 return self.keep(chunk, &old, self.chunk_len() / 2, Keep::All);
             }
         }
-        if self.has_room() {
+        if self.has_space() {
             let find = || self.chunks.iter().position(|chunk| chunk.capacity() == 0);
             let free = (self.held < self.chunks.len()).then(find).flatten();
             self.held += 1;

@@ -27,7 +27,7 @@ pub(crate) struct FirstKeys {
     high: Vec<u8>,
     limit: usize,
     /// How many more bytes fit. Negative if a single entry exceeds the limit.
-    room: isize,
+    space: isize,
     kept: BTreeMap<Vec<u8>, Kept>,
     /// Whether the range has shrunk.
     is_cut: bool,
@@ -46,7 +46,7 @@ impl FirstKeys {
             low,
             high,
             limit,
-            room: isize::try_from(limit_bytes).unwrap_or(isize::MAX),
+            space: isize::try_from(limit_bytes).unwrap_or(isize::MAX),
             kept: BTreeMap::new(),
             is_cut: false,
         }
@@ -85,21 +85,21 @@ impl FirstKeys {
         if self.kept.contains_key(key) {
             return;
         }
-        self.room -= weight(key, body);
+        self.space -= weight(key, body);
         let kept = Kept {
             partition,
             body: body.to_vec(),
             position: at,
         };
         self.kept.insert(key.to_vec(), kept);
-        while self.kept.len() > 1 && (self.kept.len() > self.limit || self.room < 0) {
+        while self.kept.len() > 1 && (self.kept.len() > self.limit || self.space < 0) {
             let last = if self.is_reverse {
                 self.kept.pop_first()
             } else {
                 self.kept.pop_last()
             };
             let (mut key, kept) = last.expect("there are several");
-            self.room += weight(&key, &kept.body);
+            self.space += weight(&key, &kept.body);
             self.is_cut = true;
             if self.is_reverse {
                 key.push(0);

@@ -36,8 +36,7 @@ pub(crate) struct Backpressure {
     is_disk_full: AtomicBool,
     level0_tables: AtomicUsize,
     has_too_much_garbage: AtomicBool,
-    /// What memtables may take after an idle period, until the writer thread has allocated more
-    /// space.
+    /// What memtables may take after idling, until the writer thread has allocated more space.
     rested_limit: AtomicU64,
     /// What memtables may take while the writer thread slows clients down.
     paced_limit: AtomicU64,
@@ -53,7 +52,7 @@ pub(crate) struct Load {
     /// Bytes that the frame needs in its segment.
     pub(crate) needed: u64,
     /// Unused bytes that are allocated ahead of the log.
-    pub(crate) room: u64,
+    pub(crate) space: u64,
     /// Whether the frame fits into the active segment or the next one.
     pub(crate) fits: bool,
 }
@@ -62,7 +61,7 @@ pub(crate) struct Load {
 pub(crate) struct Refusal {
     pub(crate) error: WriteError,
     /// Whether the writer thread can help, by allocating space or by setting its limits anew.
-    pub(crate) wants_room: bool,
+    pub(crate) wants_space: bool,
 }
 
 impl Backpressure {
@@ -111,7 +110,7 @@ impl Backpressure {
                     len,
                     max: self.max_frame_len,
                 },
-                wants_room: false,
+                wants_space: false,
             });
         }
         if load.pending > 0 && load.pending + len as u64 > self.pending_limit_bytes {
@@ -120,7 +119,7 @@ impl Backpressure {
         // On a full disk only exempt writes may use the reserve. The disk may be full before the
         // engine knows it, so other writes always leave the reserve untouched.
         let keeps_reserve =
-            !self.is_disk_full() && load.room >= load.needed + self.disk_reserve_bytes;
+            !self.is_disk_full() && load.space >= load.needed + self.disk_reserve_bytes;
         if load.fits && (is_exempt || keeps_reserve) {
             return Ok(());
         }
@@ -130,7 +129,7 @@ impl Backpressure {
             } else {
                 WriteError::Overloaded
             },
-            wants_room: true,
+            wants_space: true,
         })
     }
 
@@ -140,7 +139,7 @@ impl Backpressure {
         if self.is_disk_full() {
             Err(Refusal {
                 error: WriteError::DiskFull,
-                wants_room: true,
+                wants_space: true,
             })
         } else {
             Ok(())
@@ -153,7 +152,7 @@ impl Backpressure {
         if self.is_poisoned() {
             return Err(Refusal {
                 error: WriteError::Poisoned,
-                wants_room: false,
+                wants_space: false,
             });
         }
         let rested_limit = self.rested_limit.load(Ordering::Relaxed);
@@ -190,7 +189,7 @@ impl Backpressure {
             .min(self.paced_limit.load(Ordering::Relaxed));
         Refusal {
             error,
-            wants_room: limit < u64::MAX,
+            wants_space: limit < u64::MAX,
         }
     }
 

@@ -22,9 +22,9 @@ impl SpareChunks {
 
     /// Takes back the chunks of a buffer that is no longer needed.
     pub(crate) fn put(&mut self, buffer: Buffer) {
-        let room = KEPT_CHUNKS.saturating_sub(self.0.len());
+        let space = KEPT_CHUNKS.saturating_sub(self.0.len());
         self.0
-            .extend(buffer.chunks.into_iter().take(room).map(|mut chunk| {
+            .extend(buffer.chunks.into_iter().take(space).map(|mut chunk| {
                 chunk.clear();
                 chunk
             }));

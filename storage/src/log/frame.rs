@@ -234,8 +234,8 @@ pub(crate) fn len(item: &[u8]) -> usize {
 pub(crate) fn check_head(bytes: &[u8], segment: SegmentId, offset: u64) -> Option<Head> {
     let checksum = crc32fast::hash(bytes.get(8..HEAD_LEN)?);
     let head = Head::read(bytes);
-    let is_sound = checksum == read_u32(bytes, 4) ^ mask(segment, offset);
-    (is_sound && (HEAD_LEN..=MAX_FRAME_LEN).contains(&(head.len as usize))).then_some(head)
+    let is_valid = checksum == read_u32(bytes, 4) ^ mask(segment, offset);
+    (is_valid && (HEAD_LEN..=MAX_FRAME_LEN).contains(&(head.len as usize))).then_some(head)
 }
 
 /// Checks the item at the start of `bytes`, which lie at `offset` of the segment. Returns its head.

@@ -57,7 +57,7 @@ impl Listing {
     }
 
     /// Whether its numbers are small enough to calculate with.
-    pub(crate) fn is_sound(&self) -> bool {
+    pub(crate) fn is_valid(&self) -> bool {
         let lengths = [self.capacity, self.live, self.end];
         self.base < LIMIT
             && (self.cut < LIMIT || self.cut == u64::MAX)

@@ -288,8 +288,8 @@ impl Segment {
     pub(crate) fn end_count(&self, counted: u64) {
         let live = counted.wrapping_add(self.changed.load(Ordering::Relaxed));
         // Less than nothing is a sign of damage, and collection has to look.
-        let is_sound = live < u64::MAX / 2;
-        self.set_live(if is_sound { live } else { PERHAPS_DEAD });
+        let is_valid = live < u64::MAX / 2;
+        self.set_live(if is_valid { live } else { PERHAPS_DEAD });
     }
 
     /// Subtracts live bytes, as [`live_without`] does.

@@ -41,7 +41,7 @@ pub(crate) struct Demand {
 }
 
 /// The space that is allocated ahead of the log.
-pub(crate) struct Room {
+pub(crate) struct Space {
     /// Allocated and unused bytes.
     pub(crate) bytes: u64,
     /// A segment that can be allocated further, and up to where it is allocated.
@@ -63,9 +63,9 @@ struct State {
     previous_end: u64,
     end: u64,
     /// A write was refused for lack of space, and the writer thread has to make some.
-    wants_room: bool,
+    wants_space: bool,
     /// Nothing was appended since the owner called [`Engine::rest`](crate::Engine::rest).
-    is_at_rest: bool,
+    is_idle: bool,
     /// The writer thread will look for another batch anyway, so nobody has to wake it.
     is_writer_busy: bool,
     /// The owner has called [`Engine::defer_commits`](crate::Engine::defer_commits).
@@ -76,10 +76,10 @@ struct State {
 
 impl State {
     fn is_pending(&self) -> bool {
-        self.is_due || self.wants_room
+        self.is_due || self.wants_space
     }
 
-    fn room(&self) -> u64 {
+    fn space(&self) -> u64 {
         self.tails().map(|tail| tail.reserved - tail.offset).sum()
     }
 
@@ -131,8 +131,8 @@ impl LogTail {
             pending_bytes: 0,
             previous_end: end,
             end,
-            wants_room: false,
-            is_at_rest: false,
+            wants_space: false,
+            is_idle: false,
             is_writer_busy: false,
             defers_commits: false,
             is_due: false,
@@ -225,20 +225,20 @@ impl LogTail {
             unflushed,
             pending: state.pending_bytes,
             needed,
-            room: state.room(),
+            space: state.space(),
             fits: fits || fits_spare(),
         };
         if let Err(refusal) = backpressure.admit(frame.len(), demand.is_exempt, &load) {
-            if refusal.wants_room {
+            if refusal.wants_space {
                 *wake = !was_pending && !state.is_writer_busy;
-                (state.wants_room, state.is_at_rest) = (true, false);
+                (state.wants_space, state.is_idle) = (true, false);
             }
             return Err(refusal.error);
         }
         if !fits {
             state.active = state.spares.pop_front().expect("the frame fits into it");
         }
-        state.is_at_rest = false;
+        state.is_idle = false;
         if !continues_run || !fits {
             state.begin_run();
         }
@@ -335,7 +335,7 @@ impl LogTail {
     /// there is nothing. `synced_upto` is the position up to which the log is synced.
     pub(crate) fn take_batch(&self, synced_upto: u64) -> Option<Arc<Vec<Run>>> {
         let mut state = self.lock();
-        (state.wants_room, state.is_due) = (false, false);
+        (state.wants_space, state.is_due) = (false, false);
         state.is_writer_busy = !state.gathering.is_empty();
         if state.gathering.is_empty() {
             return None;
@@ -373,13 +373,13 @@ impl LogTail {
     /// batch here, and the writer thread is idle until there is space.
     pub(crate) fn defer_batch(&self) {
         let mut state = self.lock();
-        (state.wants_room, state.is_writer_busy) = (false, false);
+        (state.wants_space, state.is_writer_busy) = (false, false);
     }
 
     /// Wakes the writer thread, so that it tries a deferred batch again. Returns `false` if nobody
     /// can be woken: the owner has set no waker, and no thread waits.
     pub(crate) fn call_writer(&self) -> bool {
-        self.lock().wants_room = true;
+        self.lock().wants_space = true;
         self.wake();
         self.waker
             .read()
@@ -389,10 +389,10 @@ impl LogTail {
     }
 
     /// Asks the writer thread for space, because something other than a frame was refused.
-    pub(crate) fn ask_for_room(&self) {
+    pub(crate) fn ask_for_space(&self) {
         let mut state = self.lock();
         let wakes = !state.is_pending() && !state.is_writer_busy;
-        (state.wants_room, state.is_at_rest) = (true, false);
+        (state.wants_space, state.is_idle) = (true, false);
         drop(state);
         if wakes {
             self.announce();
@@ -415,13 +415,13 @@ impl LogTail {
         Some(run.bytes.copy(start, place.len as usize))
     }
 
-    pub(crate) fn room(&self) -> Room {
+    pub(crate) fn space(&self) -> Space {
         let state = self.lock();
         let extensible = state
             .tails()
             .find(|tail| tail.reserved < tail.segment.capacity);
-        Room {
-            bytes: state.room(),
+        Space {
+            bytes: state.space(),
             extensible: extensible.map(|tail| (tail.segment.clone(), tail.reserved)),
         }
     }
@@ -469,13 +469,13 @@ impl LogTail {
         Some(state.active.segment.clone())
     }
 
-    /// Gives up the space after the active segment's last item, except for `room` bytes. The file
+    /// Gives up the space after the active segment's last item, except for `space` bytes. The file
     /// keeps a length of at least `least`. Returns where the file has to be cut, or `None` if
     /// `segment` is not active or has no more space than that.
-    pub(crate) fn shrink(&self, segment: SegmentId, room: u64, least: u64) -> Option<u64> {
+    pub(crate) fn shrink(&self, segment: SegmentId, space: u64, least: u64) -> Option<u64> {
         let mut state = self.lock();
         let active = &mut state.active;
-        let reserved = (active.offset + room).max(least);
+        let reserved = (active.offset + space).max(least);
         if active.segment.id != segment || reserved >= active.reserved {
             return None;
         }
@@ -486,13 +486,13 @@ impl LogTail {
     /// Notes that the owner says the engine is idle.
     pub(crate) fn rest(&self) {
         let mut state = self.lock();
-        state.is_at_rest = true;
+        state.is_idle = true;
         state.spare_chunks.clear();
     }
 
     /// Whether nothing was appended since the owner said that the engine is idle.
-    pub(crate) fn is_at_rest(&self) -> bool {
-        self.lock().is_at_rest
+    pub(crate) fn is_idle(&self) -> bool {
+        self.lock().is_idle
     }
 
     pub(crate) fn pending_bytes(&self) -> u64 {

@@ -49,7 +49,7 @@ pub(super) fn load_manifest(
             Err(error) => return Err(OpenError::io(id.file_name())(error)),
         };
         match read_header(&*file, id)? {
-            Ok(header) if header.id == id && Listing::from(&header).is_sound() => {
+            Ok(header) if header.id == id && Listing::from(&header).is_valid() => {
                 // Only the lost manifest knew how much of the segment is dead. So all of it counts
                 // as live, and it is not collected before much more has died. A cold segment may be
                 // longer than its capacity.

@@ -20,7 +20,7 @@ type Kept = quick_cache::sync::Cache<(u64, u32), Bytes, Weight, BuildHasherDefau
 pub(crate) struct BlockCache {
     kept: Kept,
     /// A block is cached if at most this many reads lie between two reads of it.
-    room: u32,
+    space: u32,
     /// The number of the last read, counted from 1.
     read: AtomicU32,
     /// Whether the entries of a block are worth caching at its first read.
@@ -39,7 +39,7 @@ impl BlockCache {
         let kept = Kept::with(blocks.max(16), bytes, Weight, hasher, lifecycle);
         Self {
             kept,
-            room: u32::try_from(blocks).unwrap_or(u32::MAX),
+            space: u32::try_from(blocks).unwrap_or(u32::MAX),
             read: AtomicU32::new(0),
             is_eager: false,
         }
@@ -53,7 +53,7 @@ impl BlockCache {
     /// Makes a cache that keeps every block that is read.
     pub(crate) fn of_all(bytes: u64) -> Self {
         Self {
-            room: u32::MAX,
+            space: u32::MAX,
             ..Self::new(bytes)
         }
     }
@@ -73,7 +73,7 @@ impl BlockCache {
     ) -> bool {
         let read = self.read.fetch_add(1, Ordering::Relaxed).wrapping_add(1);
         let last = last.0.swap(read, Ordering::Relaxed);
-        if self.room == u32::MAX || last > 0 && read.wrapping_sub(last) <= self.room {
+        if self.space == u32::MAX || last > 0 && read.wrapping_sub(last) <= self.space {
             self.kept.insert((table.0, number as u32), block.clone());
         }
         last > 0 || self.is_eager

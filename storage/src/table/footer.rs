@@ -150,7 +150,7 @@ impl Meta {
                 .checked_add(u64::from(part.len) + 4)
                 .is_some_and(|end| end <= file_len)
         };
-        let is_sound = bytes.is_empty()
+        let is_valid = bytes.is_empty()
             && file_len < u64::from(u32::MAX)
             && (fits(filter) && fits(index))
             && (id.0 < LIMIT && position < LIMIT && entries <= file_len && markers <= entries);
@@ -167,7 +167,7 @@ impl Meta {
             largest,
             is_compressed: false,
         };
-        is_sound.then_some(meta)
+        is_valid.then_some(meta)
     }
 }
 

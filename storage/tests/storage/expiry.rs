@@ -170,7 +170,7 @@ fn a_stub_replaces_only_what_was_found_and_is_no_change() {
 }
 
 /// A disk with one table of some 250 blocks, in which three values expire. Returns its name, too.
-fn mostly_lasting() -> (MemoryDisk, String) {
+fn mostly_permanent() -> (MemoryDisk, String) {
     let disk = MemoryDisk::new();
     let options = Options {
         memtable_bytes: 4 << 20,
@@ -198,7 +198,7 @@ fn search(disk: &MemoryDisk, engine: &Engine, before: u64) -> (usize, u64) {
 
 #[test]
 fn a_search_after_a_restart_reads_only_blocks_with_expired_values() {
-    let (disk, _) = mostly_lasting();
+    let (disk, _) = mostly_permanent();
     let engine = open(&disk, MEDIUM);
     assert_eq!(search(&disk, &engine, 8000), (0, 0));
     let (found, reads) = search(&disk, &engine, 17_000);
@@ -211,7 +211,7 @@ fn a_search_after_a_restart_reads_only_blocks_with_expired_values() {
 
 #[test]
 fn a_table_whose_expiries_are_damaged_is_searched_whole_once() {
-    let (disk, name) = mostly_lasting();
+    let (disk, name) = mostly_permanent();
     let bytes = disk.contents(&name).expect("there");
     let meta_len = u32::from_le_bytes(bytes[bytes.len() - 16..][..4].try_into().expect("4"));
     let last = bytes.len() as u64 - 20 - u64::from(meta_len) - 5;

@@ -264,14 +264,14 @@ fn version_6_opens() {
         .0;
     assert_eq!(engine.discarded(), [DISCARDED]);
     drop(engine);
-    let engine = opens_and_goes_on(&disk, 3);
+    let engine = opens_and_works(&disk, 3);
     assert_eq!(engine.discarded(), []);
     check_chunked(&engine);
 }
 
 #[test]
 fn version_5_opens() {
-    check_chunked(&opens_and_goes_on(&fixture(5), 3));
+    check_chunked(&opens_and_works(&fixture(5), 3));
 }
 
 fn check_chunked(engine: &Engine) {
@@ -289,7 +289,7 @@ fn check_chunked(engine: &Engine) {
 #[test]
 fn version_4_opens() {
     let disk = fixture(4);
-    let engine = opens_and_goes_on(&disk, 1);
+    let engine = opens_and_works(&disk, 1);
     assert_eq!(
         look(&engine, key(6, b"marked")).register.head(),
         marked_record().head()
@@ -305,7 +305,7 @@ fn version_3_opens() {
             .iter()
             .any(|name| name.ends_with(".dig"))
     );
-    opens_and_goes_on(&disk, 0);
+    opens_and_works(&disk, 0);
 }
 
 /// The digests are made from the tables.
@@ -319,7 +319,7 @@ fn version_2_opens() {
             .iter()
             .any(|name| name.ends_with(".dig"))
     );
-    opens_and_goes_on(&disk, 0);
+    opens_and_works(&disk, 0);
 }
 
 fn check_digests_of_all(engine: &Engine) {
@@ -330,7 +330,7 @@ fn check_digests_of_all(engine: &Engine) {
 
 /// Checks a fixture, also after more writes. `more` is the number of keys that earlier versions did
 /// not have.
-fn opens_and_goes_on(disk: &MemoryDisk, more: u64) -> Engine {
+fn opens_and_works(disk: &MemoryDisk, more: u64) -> Engine {
     check_blob(disk);
     assert!(disk.list("tables").expect("lists").len() > 1);
     assert_eq!(verify(disk).expect("reads").damaged, []);

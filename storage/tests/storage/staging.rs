@@ -11,14 +11,14 @@ use dunlin_storage::{
 use crate::support::{TINY, flush, key, look, maintain, record, stamp, store, value};
 
 /// Segments with space for a few large records.
-const ROOMY: Options = Options {
+const LARGE: Options = Options {
     segment_bytes: 16 << 10,
     pending_limit_bytes: 8 << 10,
     ..TINY
 };
 
 fn open(disk: &MemoryDisk) -> Engine {
-    let (engine, recovery) = Engine::open(Arc::new(disk.clone()), ROOMY).expect("opens");
+    let (engine, recovery) = Engine::open(Arc::new(disk.clone()), LARGE).expect("opens");
     assert_eq!(recovery.damaged, []);
     engine
 }
@@ -216,7 +216,7 @@ fn a_place_beyond_the_files_end_is_damage() {
         .expect("opens")
         .truncate(4000)
         .expect("cuts");
-    let (engine, recovery) = Engine::open(Arc::new(disk.clone()), ROOMY).expect("opens");
+    let (engine, recovery) = Engine::open(Arc::new(disk.clone()), LARGE).expect("opens");
     assert!(
         recovery.damaged.iter().any(|damage| damage.file == name),
         "{:?}",
@@ -285,7 +285,7 @@ fn upkeep_is_due_when_much_was_staged() {
     let disk = MemoryDisk::new();
     let options = Options {
         memtable_bytes: 1 << 20,
-        ..ROOMY
+        ..LARGE
     };
     let engine = Engine::open(Arc::new(disk.clone()), options)
         .expect("opens")
@@ -317,7 +317,7 @@ fn staged_records_that_are_never_used_are_removed() {
     let disk = MemoryDisk::new();
     let options = Options {
         memtable_bytes: 1 << 20,
-        ..ROOMY
+        ..LARGE
     };
     let engine = Engine::open(Arc::new(disk.clone()), options)
         .expect("opens")

@@ -175,11 +175,11 @@ impl<'a> Paths<'a> {
                     0 => first.len_utf8(),
                     word => word,
                 };
-                let (token, behind) = rest.split_at(len);
+                let (token, after) = rest.split_at(len);
                 if !first.is_whitespace() {
                     tokens.push((line, token));
                 }
-                rest = behind;
+                rest = after;
             }
         }
         Self {

@@ -519,7 +519,7 @@ impl Feed {
     fn begin_page(&mut self, node: NodeId, page: FeedPage, at: Instant) -> FeedEvent {
         let (epoch, cuts, now) = (page.epoch, page.cuts, Instant::now());
         let fresh = page.fresh_millis.map(Duration::from_millis);
-        let is_level = fresh.is_some_and(|it| it < MAX_LAG);
+        let is_in_sync = fresh.is_some_and(|it| it < MAX_LAG);
         let fresh = fresh.and_then(|it| at.checked_sub(it));
         let vouched = (Arc::new(Mark { node, epoch, cuts }), fresh);
         for group in self
@@ -528,7 +528,7 @@ impl Feed {
             .filter(|it| it.asked_of == Some(node))
         {
             group.failures.remove(&node);
-            if is_level || group.followed() != Some(node) {
+            if is_in_sync || group.followed() != Some(node) {
                 group.healthy_at = now;
             } else if group.healthy_at + MAX_LAG < now {
                 let (until, is_rejected) = (now, false);

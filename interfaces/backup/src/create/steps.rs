@@ -27,7 +27,7 @@ impl Backup {
         if self.work.is_none() {
             Box::pin(self.check_base(&survey.keyspaces)).await?;
         }
-        let id = self.draw_id();
+        let id = self.generate_id();
         let work = self.work(id).await?;
         Box::pin(self.read_keyspaces(id, &work, &mut survey, is_last)).await?;
         let present = self.client.topology();
@@ -132,11 +132,11 @@ impl Backup {
 
     /// Generates an id that no other client does, and that is higher than all known ones even if
     /// the cluster's time has stepped back.
-    fn draw_id(&mut self) -> Stamp {
-        let drawn = self.client.draw_op_id();
+    fn generate_id(&mut self) -> Stamp {
+        let fresh = self.client.draw_op_id();
         self.raise_last_id(|last| {
-            let wall = drawn.wall().max(Millis(last.wall().0 + 1));
-            Stamp::new(wall, drawn.counter(), drawn.origin())
+            let wall = fresh.wall().max(Millis(last.wall().0 + 1));
+            Stamp::new(wall, fresh.counter(), fresh.origin())
         })
     }
 
@@ -232,7 +232,7 @@ impl Backup {
         while let Some(base) = &self.base
             && let Some(job) = self.merges.due(&base.keyspaces, self.options.merged_layers)
         {
-            let (sources, owner) = (base.sources.clone(), self.draw_id());
+            let (sources, owner) = (base.sources.clone(), self.generate_id());
             let segments = Segments::new(&self.store, owner, self.options.segment_bytes);
             // An id may be ahead of the cluster's time, and would let values expire early.
             let now = self.client.cluster_time().unwrap_or_default();

@@ -49,7 +49,7 @@ impl Extent {
         u64::from(self.offset)..u64::from(self.offset) + u64::from(self.len)
     }
 
-    pub(super) fn is_sound(&self) -> bool {
+    pub(super) fn is_valid(&self) -> bool {
         (1..=Kind::Index.max_sealed_len()).contains(&self.len.into())
     }
 }
@@ -67,11 +67,11 @@ impl Index {
 impl Sealed for Index {
     const KIND: Kind = Kind::Index;
 
-    fn is_sound(&self) -> bool {
-        let is_sound = |block: &Block| {
+    fn is_valid(&self) -> bool {
+        let is_valid = |block: &Block| {
             (1..=2 * MAX_BLOCK_LEN).contains(&(block.len as usize))
                 && block.partitions.is_sorted_by(|a, b| a < b)
         };
-        self.blocks.iter().all(is_sound) && self.earlier.iter().all(Extent::is_sound)
+        self.blocks.iter().all(is_valid) && self.earlier.iter().all(Extent::is_valid)
     }
 }

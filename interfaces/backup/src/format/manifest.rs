@@ -128,33 +128,33 @@ impl Saved {
         (self.origin, self.run, self.is_whole)
     }
 
-    fn is_sound(&self) -> bool {
+    fn is_valid(&self) -> bool {
         // A cluster has at least 64 partitions, and a power of two.
         Keyspace::check_name(&self.name).is_ok()
             && self.cursors.len().is_power_of_two()
             && self.cursors.len() <= 64
-            && self.layers.iter().all(|layer| layer.head.is_sound())
+            && self.layers.iter().all(|layer| layer.head.is_valid())
     }
 }
 
 impl Sealed for Manifest {
     const KIND: Kind = Kind::Manifest;
 
-    fn is_sound(&self) -> bool {
-        let is_sound = |saved: &Saved| saved.is_whole && saved.is_sound();
+    fn is_valid(&self) -> bool {
+        let is_valid = |saved: &Saved| saved.is_whole && saved.is_valid();
         // A restore gives a skipped keyspace this name.
         let has_name = |it: &Skipped| {
             it.id.is_none() || it.is_system() || Keyspace::check_name(&it.name).is_ok()
         };
-        self.keyspaces.iter().all(is_sound) && self.skipped.iter().all(has_name)
+        self.keyspaces.iter().all(is_valid) && self.skipped.iter().all(has_name)
     }
 }
 
 impl Sealed for Claim {
     const KIND: Kind = Kind::Claim;
 
-    fn is_sound(&self) -> bool {
-        self.reached.iter().all(Saved::is_sound)
-            && self.layers.iter().all(|layer| layer.head.is_sound())
+    fn is_valid(&self) -> bool {
+        self.reached.iter().all(Saved::is_valid)
+            && self.layers.iter().all(|layer| layer.head.is_valid())
     }
 }

@@ -58,7 +58,7 @@ pub(crate) trait Sealed: Serialize + DeserializeOwned {
     const KIND: Kind;
 
     /// Whether it is free of contradictions. Readers rely on that.
-    fn is_sound(&self) -> bool;
+    fn is_valid(&self) -> bool;
 
     fn encode(&self, cipher: &Cipher) -> Vec<u8> {
         let content = rmp_serde::to_vec_named(self).expect("memory takes every structure");
@@ -68,7 +68,7 @@ pub(crate) trait Sealed: Serialize + DeserializeOwned {
     fn decode(cipher: &Cipher, sealed: &[u8]) -> Result<Self, Flaw> {
         let decoded: Self = rmp_serde::from_slice(&unseal(cipher, Self::KIND, sealed)?)
             .map_err(|error| Flaw::damaged(format!("cannot be decoded: {error}")))?;
-        if decoded.is_sound() {
+        if decoded.is_valid() {
             Ok(decoded)
         } else {
             Err(Flaw::damaged("contradicts itself"))

@@ -326,9 +326,9 @@ fn complete(mut write: Write, value: &Value) -> Write {
 
 /// Sends a page of so many bytes. One that is too long waits for the space of several.
 async fn send(sender: &mpsc::Sender<Page>, page: Page, bytes: u64) {
-    let room = (bytes / PAGE_BYTES).clamp(1, PAGES as u64);
+    let slots = (bytes / PAGE_BYTES).clamp(1, PAGES as u64);
     // The receiver lives as long as the sender.
-    let permits = sender.reserve_many(room as usize).await;
+    let permits = sender.reserve_many(slots as usize).await;
     if let Some(permit) = permits.ok().and_then(|mut it| it.next()) {
         permit.send(page);
     }

@@ -22,17 +22,17 @@ async fn damage_each_file(shelf: &Shelf) -> dunlin_sim::Result {
         files.extend(shelf.files(folder).await?);
     }
     for (at, file) in files.iter().enumerate() {
-        let sound = shelf.read(file).await?;
+        let intact = shelf.read(file).await?;
         let flipped = |at: usize| {
-            let mut bytes = sound.clone();
+            let mut bytes = intact.clone();
             bytes[at] ^= 4;
             Some(bytes)
         };
-        let mut cases = [0, 8, sound.len() / 3, sound.len() - 1]
+        let mut cases = [0, 8, intact.len() / 3, intact.len() - 1]
             .map(flipped)
             .to_vec();
-        cases.extend([0, sound.len() - 1].map(|len| Some(sound[..len].to_vec())));
-        cases.push(Some([&sound[..], b"more"].concat()));
+        cases.extend([0, intact.len() - 1].map(|len| Some(intact[..len].to_vec())));
+        cases.push(Some([&intact[..], b"more"].concat()));
         cases.push(Some(shelf.read(&files[(at + 1) % files.len()]).await?));
         // A run without its manifest does not exist.
         cases.extend((!file.as_ref().starts_with("runs")).then_some(None));
@@ -46,7 +46,7 @@ async fn damage_each_file(shelf: &Shelf) -> dunlin_sim::Result {
             assert_eq!(named, [file.as_ref()], "case {case}");
             assert!(!found.broken_runs.is_empty());
         }
-        shelf.write(file, &sound).await?;
+        shelf.write(file, &intact).await?;
     }
     Ok(())
 }

@@ -28,11 +28,11 @@ use crate::row::Row;
 pub use dry_run::dry_run;
 
 /// Maximum number of rows in flight.
-const UNDER_WAY: usize = 1024;
+const MAX_IN_FLIGHT: usize = 1024;
 /// Maximum number of items that wait for their turn.
 const QUEUED: usize = 2_048;
 /// Maximum size of the rows that were read and are not stored yet.
-const ROOM_BYTES: usize = 16 << 20;
+const BUDGET_BYTES: usize = 16 << 20;
 
 /// How rows are stored.
 #[derive(Clone, Default, Debug)]
@@ -98,7 +98,7 @@ struct Pending {
     row: Row,
     /// The earlier rows of its key that it supersedes, in order. They are needed if it is left out.
     superseded: Vec<Pending>,
-    _room: OwnedSemaphorePermit,
+    _permit: OwnedSemaphorePermit,
 }
 
 /// Rows whose writes have ended. `None` means that a batch has not stored the row.
@@ -140,7 +140,7 @@ pub async fn import(
         tell,
     };
     while import.failure.is_none() {
-        let has_room = import.busy.len() < UNDER_WAY;
+        let has_capacity = import.busy.len() < MAX_IN_FLIGHT;
         // As in Nagle's algorithm, a partial batch waits only while other writes are in flight.
         if import.writes.is_empty() && items.is_empty() {
             import.send_gathered();
@@ -148,7 +148,7 @@ pub async fn import(
         tokio::select! {
             biased;
             () = import.reap(), if !import.writes.is_empty() => {}
-            item = items.recv(), if has_room => match item {
+            item = items.recv(), if has_capacity => match item {
                 Some(item) => import.take(item, &mut items).await,
                 None => break,
             },
@@ -162,7 +162,7 @@ pub async fn import(
 /// Reads on a thread of its own, so that a silent pipe does not hold up the connections.
 fn read_ahead(reader: Reader) -> Result<mpsc::Receiver<Queued>, ReadError> {
     let (sender, items) = mpsc::channel(QUEUED);
-    let (runtime, room) = (Handle::current(), Arc::new(Semaphore::new(ROOM_BYTES)));
+    let (runtime, budget) = (Handle::current(), Arc::new(Semaphore::new(BUDGET_BYTES)));
     let read = move || {
         for item in reader {
             let len = match &item {
@@ -174,10 +174,12 @@ fn read_ahead(reader: Reader) -> Result<mpsc::Receiver<Queued>, ReadError> {
                 Ok(Item::Part(part)) => part.len(),
                 _ => 0,
             };
-            let room = room.clone().acquire_many_owned(len.min(ROOM_BYTES) as u32);
+            let permit = budget
+                .clone()
+                .acquire_many_owned(len.min(BUDGET_BYTES) as u32);
             let sent = runtime
-                .block_on(room)
-                .map(|room| sender.blocking_send((item, room)));
+                .block_on(permit)
+                .map(|permit| sender.blocking_send((item, permit)));
             if !matches!(sent, Ok(Ok(()))) {
                 return;
             }
@@ -191,7 +193,7 @@ fn read_ahead(reader: Reader) -> Result<mpsc::Receiver<Queued>, ReadError> {
 }
 
 impl<F: FnMut(Event)> Import<F> {
-    async fn take(&mut self, (item, room): Queued, items: &mut mpsc::Receiver<Queued>) {
+    async fn take(&mut self, (item, permit): Queued, items: &mut mpsc::Receiver<Queued>) {
         self.imported.read += u64::from(matches!(item, Ok(Item::Row(..) | Item::Bad(_))));
         let Ok(Item::Row(line, row)) = item else {
             return self.pass_on(item);
@@ -202,7 +204,7 @@ impl<F: FnMut(Event)> Import<F> {
             line,
             row,
             superseded: Vec::new(),
-            _room: room,
+            _permit: permit,
         };
         if !pending.row.is_whole() {
             return Box::pin(self.stream(pending, items)).await;

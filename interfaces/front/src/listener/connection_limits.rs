@@ -82,8 +82,8 @@ impl ConnectionLimits {
     pub(crate) fn take(&self, remote: IpAddr) -> Option<Slot> {
         let address = network_of(remote);
         let (budget, mut taken) = (self.budget.share(address, self.percent), self.taken());
-        if !make_room(&mut taken, self.per_address, |it| it.is_of(&budget))
-            || !make_room(&mut taken, self.total, |_| true)
+        if !free_slot(&mut taken, self.per_address, |it| it.is_of(&budget))
+            || !free_slot(&mut taken, self.total, |_| true)
         {
             self.metrics.refused.inc();
             return None;
@@ -125,8 +125,8 @@ impl Slot {
                 .saturating_sub(taken.iter().filter(is_kept).count());
             let most = (left - left / HEADROOM).max(1);
             let is_beside = |it: &Connection| it.address == self.address && it.is_of(&budget);
-            if !make_room(&mut taken, limits.per_address, is_beside)
-                || !make_room(&mut taken, most, |it| it.is_of(&budget))
+            if !free_slot(&mut taken, limits.per_address, is_beside)
+                || !free_slot(&mut taken, most, |it| it.is_of(&budget))
             {
                 limits.metrics.refused.inc();
                 let message = "this token or certificate has too many busy connections";
@@ -146,7 +146,7 @@ impl Connection {
 
 /// If `limit` connections count, closes the one that has been idle longest, of the owner who has
 /// most. Returns `false` if none is idle.
-fn make_room(
+fn free_slot(
     taken: &mut Vec<Connection>,
     limit: usize,
     counts: impl Fn(&Connection) -> bool,

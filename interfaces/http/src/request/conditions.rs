@@ -135,8 +135,8 @@ impl Tags {
         };
         let (mut versions, mut count, mut rest) = (Vec::new(), 0, all.trim_ascii());
         while !rest.is_empty() {
-            if let Some(behind) = rest.strip_prefix(b",") {
-                rest = behind.trim_ascii_start();
+            if let Some(after) = rest.strip_prefix(b",") {
+                rest = after.trim_ascii_start();
                 continue;
             }
             let strong = rest.strip_prefix(b"W/");
@@ -146,8 +146,8 @@ impl Tags {
                 .iter()
                 .position(|byte| *byte == b'"')
                 .ok_or_else(wrong)?;
-            let (tag, behind) = (&tag[..end], tag[end + 1..].trim_ascii_start());
-            if !behind.is_empty() && !behind.starts_with(b",") {
+            let (tag, after) = (&tag[..end], tag[end + 1..].trim_ascii_start());
+            if !after.is_empty() && !after.starts_with(b",") {
                 return Err(wrong());
             }
             count += 1;
@@ -156,7 +156,7 @@ impl Tags {
             {
                 versions.push(version);
             }
-            rest = behind;
+            rest = after;
         }
         if count == 0 {
             return Err(wrong());

@@ -41,13 +41,13 @@ impl Target {
 pub(super) fn percent_decoded(text: &str) -> Result<Vec<u8>, Problem> {
     let mut decoded = Vec::with_capacity(text.len());
     let mut rest = text.as_bytes();
-    while let Some((first, behind)) = rest.split_first() {
-        rest = behind;
+    while let Some((first, after)) = rest.split_first() {
+        rest = after;
         if *first != b'%' {
             decoded.push(*first);
             continue;
         }
-        let byte = match behind {
+        let byte = match after {
             [high, low, ..] => digit(*high).zip(digit(*low)),
             _ => None,
         };
@@ -56,7 +56,7 @@ pub(super) fn percent_decoded(text: &str) -> Result<Vec<u8>, Problem> {
             return Err(Problem::invalid(message));
         };
         decoded.push(high << 4 | low);
-        rest = &behind[2..];
+        rest = &after[2..];
     }
     Ok(decoded)
 }

@@ -123,7 +123,7 @@ impl Events {
         };
         let (mut changes, mut beat) = (0, Instant::now() + heartbeat);
         while Some(changes) != self.terms.limit {
-            let Some(room) = self.room(out).await? else {
+            let Some(permit) = self.reserve(out).await? else {
                 break;
             };
             let next = tokio::select! {
@@ -147,7 +147,7 @@ impl Events {
                 None => (Instant::now() >= beat).then(|| beat_text.clone().into()),
             };
             if let Some(text) = text {
-                room.send(Ok(text));
+                permit.send(Ok(text));
                 beat = Instant::now() + heartbeat;
             }
         }
@@ -156,12 +156,12 @@ impl Events {
 
     /// Waits until the client has taken the last event. Returns `None` if it has gone. Fails if it
     /// is slow, and there is no memory to spare for it.
-    async fn room<'a>(
+    async fn reserve<'a>(
         &self,
         out: &'a Out,
     ) -> Result<Option<Permit<'a, io::Result<Line>>>, Problem> {
-        if let Ok(room) = timeout(SLOW_AFTER, out.reserve()).await {
-            return Ok(room.ok());
+        if let Ok(permit) = timeout(SLOW_AFTER, out.reserve()).await {
+            return Ok(permit.ok());
         }
         let nodes = self.app.link.client()?.topology().members.len();
         let pages = nodes.min(MOST_PAGES) * PAGE_MEMORY;

@@ -127,12 +127,12 @@ impl Lines {
             for entry in entries {
                 let encode = |it: &[u8]| json_line(&Entry::of(&entry, it, self.keys_only));
                 let line = Line::with_value(&entry.value, encode);
-                let room = out.reserve().await.ok()?;
+                let permit = out.reserve().await.ok()?;
                 if let Err(problem) = self.pass.check() {
-                    drop(room);
+                    drop(permit);
                     return fail(&problem.into(), out).await;
                 }
-                room.send(Ok(line));
+                permit.send(Ok(line));
                 (count, since) = (count + 1, Instant::now());
             }
             page = match self.advance(since).await {

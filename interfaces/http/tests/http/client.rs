@@ -92,8 +92,8 @@ impl Connection {
     pub(crate) fn open(address: SocketAddr) -> Self {
         let stream = TcpStream::connect(address).expect("it listens");
         // A test that waits for an answer that never comes should fail.
-        let patience = Some(Duration::from_secs(60));
-        stream.set_read_timeout(patience).expect("it is not zero");
+        let timeout = Some(Duration::from_secs(60));
+        stream.set_read_timeout(timeout).expect("it is not zero");
         Self {
             stream: BufReader::new(stream),
         }

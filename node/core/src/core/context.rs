@@ -157,7 +157,7 @@ impl Context<'_> {
 
     /// Sends a request whose answer serves only to judge the node.
     fn probe(&mut self, to: NodeId, request: &PeerRequest) {
-        let id = RequestId::new(self.dispatch.draw(Owner::Nobody), 0);
+        let id = RequestId::new(self.dispatch.allocate(Owner::Nobody), 0);
         self.peers.avoidance.sent(to, id.0, request, self.now.tick);
         self.send(to, id, request);
     }

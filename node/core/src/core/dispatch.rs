@@ -77,8 +77,8 @@ impl Owner {
         owner.copied().unwrap_or(Self::Nobody)
     }
 
-    /// The owner's number with this serial. [`Dispatch::draw`] never uses the serial 0, so that one
-    /// can stand for the owner as a whole.
+    /// The owner's number with this serial. [`Dispatch::allocate`] never uses the serial 0, so that
+    /// one can stand for the owner as a whole.
     pub(crate) fn number(self, serial: u64) -> u64 {
         let bits = Self::ALL.iter().position(|owner| *owner == self);
         serial << OWNER_BITS | bits.expect("all owners are listed") as u64
@@ -184,7 +184,7 @@ fn timer(at: Tick, number: u64) -> u128 {
 
 impl Dispatch {
     /// Allocates a new number.
-    pub(crate) fn draw(&mut self, owner: Owner) -> u64 {
+    pub(crate) fn allocate(&mut self, owner: Owner) -> u64 {
         self.newest += 1;
         owner.number(self.newest)
     }
@@ -239,7 +239,7 @@ mod tests {
         let mut dispatch = Dispatch::default();
         let mut last = 0;
         for owner in Owner::ALL.iter().rev() {
-            let number = dispatch.draw(*owner);
+            let number = dispatch.allocate(*owner);
             let id = RequestId::new(number, u16::MAX);
             assert_eq!((id.owner(), id.number()), (*owner, number));
             assert_eq!(id.slot(), u16::MAX);

@@ -335,33 +335,33 @@ impl Peers {
     }
 
     /// How long a replica may be silent. The round trips of ejected ones do not count.
-    fn patience(&self, list: &PreferenceList) -> Duration {
+    fn timeout(&self, list: &PreferenceList) -> Duration {
         self.hedge_after(list, self.not_ejected(list))
     }
 
     /// How long the node that has an operation may be silent.
-    pub(crate) fn proposer_patience(&self, list: &PreferenceList, node: NodeId) -> Duration {
+    pub(crate) fn proposer_timeout(&self, list: &PreferenceList, node: NodeId) -> Duration {
         let of_pings = self.avoidance.proposers.late_after(node, Traffic::Read);
-        let patience = if list.quorums.spans_regions() {
+        let timeout = if list.quorums.spans_regions() {
             // Far replicas say nothing about a near proposer.
             self.hedge_after(list, [node].into_iter()).max(SLACK)
         } else {
-            self.patience(list)
+            self.timeout(list)
         };
         if self.avoidance.replicas.is_ejected(node) {
-            patience.max(of_pings)
+            timeout.max(of_pings)
         } else {
-            patience
+            timeout
         }
     }
 
     /// How long a write that has failed waits for the remaining replicas, to learn whether any of
     /// them stored it. If one is ejected, each write would wait in vain, so the wait is short.
-    pub(crate) fn write_patience(&self, list: &PreferenceList) -> Duration {
+    pub(crate) fn write_timeout(&self, list: &PreferenceList) -> Duration {
         if self.not_ejected(list).count() < list.nodes.len() {
             self.slowest(self.not_ejected(list))
         } else {
-            self.patience(list)
+            self.timeout(list)
         }
     }
 

@@ -25,7 +25,7 @@ const LONGEST_REST: Duration = Duration::from_millis(100);
 /// Requests may leave this much too early, because timers are no more exact.
 const SLACK: Duration = Duration::from_millis(1);
 /// Longer pauses halve with each request, until a reply sets them anew.
-const LASTING_PAUSE: Duration = Duration::from_millis(10);
+const LONG_PAUSE: Duration = Duration::from_millis(10);
 /// The number of lanes.
 const SHARES: u32 = 3;
 
@@ -186,7 +186,7 @@ impl Throttle {
         share.debt.pass(now, share.pause * SHARES);
         self.debt.pass(now, share.pause);
         // Replies that cost nothing are not observed, so one large reply would pace them for ever.
-        if share.pause > LASTING_PAUSE {
+        if share.pause > LONG_PAUSE {
             share.pause /= 2;
         }
     }

@@ -180,14 +180,14 @@ pub(super) async fn verify(
     let (store, progress) = (place.open().await?, Progress::default());
     let checking = dunlin_backup::verify(&store, most, &progress);
     let found = shown(common, true, &progress, checking).await?;
-    let (runs, sound) = (counted(found.runs, "run"), found.newest_sound_run);
+    let (runs, intact) = (counted(found.runs, "run"), found.newest_sound_run);
     let broken = found.broken_runs.iter().map(ToString::to_string);
     let facts = [
         ("runs", json!(found.runs)),
         ("bytes", json!(found.bytes)),
         ("damaged", files(&found.damaged)),
         ("broken_runs", broken.collect()),
-        ("newest_sound_run", json!(sound.map(|id| id.to_string()))),
+        ("newest_sound_run", json!(intact.map(|id| id.to_string()))),
     ];
     if found.damaged.is_empty() {
         let line = format!("no damage in {runs} and {}", human_bytes(found.bytes));
@@ -202,13 +202,13 @@ pub(super) async fn verify(
         counted(found.damaged.len() as u64, "file"),
         found.broken_runs.len()
     );
-    let sound = sound.map(|id| format!("The newest intact run is {id}. "));
+    let intact = intact.map(|id| format!("The newest intact run is {id}. "));
     let remedy = if found.broken_runs.is_empty() {
         super::keys::REPAIR
     } else {
         "`dunlin backup create --full` makes a run that needs no old file"
     };
-    let advice = format!("{}{remedy}", sound.unwrap_or_default());
+    let advice = format!("{}{remedy}", intact.unwrap_or_default());
     let failure = Failure::new(Status::Corruption, message).advice(&advice);
     let add = |failure: Failure, (name, value)| failure.fact(name, value);
     Err(facts.into_iter().fold(failure, add))

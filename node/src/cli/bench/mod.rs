@@ -124,7 +124,7 @@ pub(crate) struct Bench {
     plan: Plan,
     pattern: Pattern,
     /// Whether the seed of the plan is to be replaced by a new one.
-    draws_seed: bool,
+    picks_seed: bool,
     /// The level, also if it is one that the plan cannot name.
     level: Option<Consistency>,
     is_stored: bool,
@@ -234,7 +234,7 @@ impl TryFrom<RawBench> for Bench {
             kind,
             plan,
             pattern,
-            draws_seed: raw.seed.is_none(),
+            picks_seed: raw.seed.is_none(),
             level,
             is_stored: raw.stored,
             batch,
@@ -259,7 +259,7 @@ async fn measure(
     if bench.is_auto_batched {
         client.enable_auto_batching();
     }
-    if bench.draws_seed {
+    if bench.picks_seed {
         // It is short enough to type, and every reader of JSON keeps its digits.
         bench.plan.seed = SysRng
             .try_next_u32()

@@ -60,9 +60,9 @@ fn arguments_make_a_plan() {
 
 #[test]
 fn a_run_has_a_new_seed_and_the_keys_of_its_workload() {
-    assert!(bench("dunlin bench get").unwrap().draws_seed);
+    assert!(bench("dunlin bench get").unwrap().picks_seed);
     let repeated = bench("dunlin bench ycsb-b --seed 7").unwrap();
-    assert_eq!((repeated.draws_seed, repeated.plan.seed), (false, 7));
+    assert_eq!((repeated.picks_seed, repeated.plan.seed), (false, 7));
     let pattern = repeated.pattern;
     assert_eq!(
         (pattern.mix, pattern.distribution),

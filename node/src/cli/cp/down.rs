@@ -41,7 +41,7 @@ pub(super) async fn run(
     }
     let cannot =
         |e: io::Error| Failure::local(format!("cannot write below {}: {e}", target.display()));
-    let mut room = Target::new(target).map_err(cannot)?;
+    let mut folders = Target::new(target).map_err(cannot)?;
     let mut pages = remote
         .client
         .scan()
@@ -65,7 +65,7 @@ pub(super) async fn run(
                 .count(&mut tally, progress);
                 continue;
             };
-            let file = match room.create_parents(&path) {
+            let file = match folders.create_parents(&path) {
                 Ok(file) => file,
                 Err(error) => {
                     Done::Failed(Status::Local, format!("{key}: {error}"))

@@ -19,7 +19,7 @@ use crate::cli::syntax::command::{Common, level};
 use crate::cli::terminal::output::{Output, counted};
 
 /// Maximum number of items in flight at the same time.
-const UNDER_WAY: usize = 64;
+const MAX_IN_FLIGHT: usize = 64;
 /// Maximum number of lines that wait for their turn.
 const READ_AHEAD: usize = 16;
 /// Maximum length of a line. Some bytes of a value take six in JSON.
@@ -128,7 +128,7 @@ async fn run_items(
                 output.json(&String::from_utf8_lossy(&result))?;
                 output.flush()?;
             }
-            line = lines.recv(), if end.is_none() && in_flight.len() < UNDER_WAY => {
+            line = lines.recv(), if end.is_none() && in_flight.len() < MAX_IN_FLIGHT => {
                 number += 1;
                 match line {
                     None => end = Some(Ok(())),

@@ -33,7 +33,7 @@ pub(super) fn check(config: &Config, may_run: bool, report: &mut Report) -> bool
     };
     let runs = lock(&config.data, may_run, report);
     format(config, report);
-    room(config, &folder, report);
+    free_space(config, &folder, report);
     sync(&folder, report);
     runs
 }
@@ -133,7 +133,7 @@ fn format(config: &Config, report: &mut Report) {
     }
 }
 
-fn room(config: &Config, folder: &Path, report: &mut Report) {
+fn free_space(config: &Config, folder: &Path, report: &mut Report) {
     let Some(free) = FileDisk::open_to_read(folder).free_bytes() else {
         return report.warn("room", "the file system does not report its free space");
     };

@@ -180,7 +180,7 @@ fn hosts_come_and_go_while_links_fail() {
         network.cut(1, 2);
         add(&mut network, 4, 0, &invite);
         network.sh(0, wait);
-        network.mend(1, 2);
+        network.restore(1, 2);
         // The second host burns, and the fifth takes its place. The first is cut off for a while.
         network.kill(2);
         add(&mut network, 5, 0, &format!("{replace} --force"));

@@ -126,7 +126,7 @@ impl Network {
         self.ip(from, &format!("route add blackhole 10.0.0.{to}/32"));
     }
 
-    pub(super) fn mend(&self, from: usize, to: usize) {
+    pub(super) fn restore(&self, from: usize, to: usize) {
         self.ip(from, &format!("route del blackhole 10.0.0.{to}/32"));
     }
 

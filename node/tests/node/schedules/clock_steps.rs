@@ -289,14 +289,14 @@ fn random(mut state: u64) -> impl FnMut(usize) -> usize {
 }
 
 fn explore(seed: u64) {
-    let mut draw = random(seed);
+    let mut pick = random(seed);
     let nodes = 1 + seed as usize % 3;
     let (mut net, mut seen) = (small(nodes), Stamp::ZERO);
     for _ in 0..12 {
-        let step = [0, 3_000, -3_000, 20_000, -20_000, DAY, -DAY][draw(7)];
-        let (node, all) = (draw(nodes), 0..nodes);
-        let chosen = if draw(2) == 0 { all } else { node..node + 1 };
-        let kind = draw(8);
+        let step = [0, 3_000, -3_000, 20_000, -20_000, DAY, -DAY][pick(7)];
+        let (node, all) = (pick(nodes), 0..nodes);
+        let chosen = if pick(2) == 0 { all } else { node..node + 1 };
+        let kind = pick(8);
         let leads = Vec::from_iter((0..nodes).map(|node| lead(&net, node)));
         eprintln!("seed {seed}, at {leads:?}: event {kind} on {chosen:?} with {step}");
         match kind {
@@ -307,9 +307,9 @@ fn explore(seed: u64) {
             6 => net.cut(&[0]),
             _ => super::catch_up::rejoin(&mut net),
         }
-        net.pass_seconds(1 + draw(4) as u64);
+        net.pass_seconds(1 + pick(4) as u64);
         net.held.clear();
-        let written = net.operate(draw(nodes), put("k", "1", Level::Quorum));
+        let written = net.operate(pick(nodes), put("k", "1", Level::Quorum));
         if written.status == Status::Ok {
             let behind = seen.wall().since(written.version.wall());
             assert!(behind <= Duration::from_secs(10), "{behind:?}");
@@ -327,16 +327,16 @@ fn explore(seed: u64) {
 #[test]
 fn a_region_that_is_cut_off_confirms_no_implausible_time() {
     for seed in 0..8 {
-        let mut draw = random(seed);
+        let mut pick = random(seed);
         let mut net = super::regions::cluster("abb", 3);
         net.cut(&[0]);
         for _ in 0..10 {
-            let step = [0, 3_000, DAY / 24, DAY, -DAY][draw(5)];
-            match draw(2) {
+            let step = [0, 3_000, DAY / 24, DAY, -DAY][pick(5)];
+            match pick(2) {
                 0 => net.skew[0] = step,
                 _ => boot(&mut net, 0..1, step),
             }
-            net.pass_seconds(1 + draw(6) as u64);
+            net.pass_seconds(1 + pick(6) as u64);
             net.held.clear();
             let is_wrong = net.nodes[0].is_ready() && lead(&net, 0) > 1_800;
             assert!(!is_wrong, "seed {seed}");

@@ -27,15 +27,15 @@ fn writes_at_all_succeed_on_a_busy_key_with_a_slow_replica() {
         panic!("three replicas")
     };
     net.hold(|_| true);
-    let mut under_way: Vec<(usize, Message)> = Vec::new();
+    let mut in_flight: Vec<(usize, Message)> = Vec::new();
     let mut waiting = None;
     for step in 0..600 {
         net.begin(a, increment("k"));
         for message in std::mem::take(&mut net.held) {
             let is_slow = message.from == c || message.to == c;
-            under_way.push((step + if is_slow { 6 } else { 0 }, message));
+            in_flight.push((step + if is_slow { 6 } else { 0 }, message));
         }
-        for (_, message) in under_way.extract_if(.., |(due, _)| *due == step) {
+        for (_, message) in in_flight.extract_if(.., |(due, _)| *due == step) {
             net.deliver(message);
         }
         if step % 50 != 0 {

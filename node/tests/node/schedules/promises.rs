@@ -212,11 +212,11 @@ fn a_write_at_all_that_waits_does_not_hold_up_the_others_on_its_key() {
     );
     net.pass(2_000);
     net.hold(move |message| message.from == away || message.to == away);
-    let patient = Operation {
+    let slow = Operation {
         timeout_millis: 60_000,
         ..put("k", "X", Level::All)
     };
-    let waiting = net.ask(node, patient);
+    let waiting = net.ask(node, slow);
     net.pass(100);
     assert_eq!(net.outcome(waiting), None, "one replica is missing");
     let (began, serial) = (net.wall(), net.ask(node, put("k", "Y", Level::Serial)));

@@ -203,28 +203,28 @@ fn reads_that_wait_or_ride_begin_again_when_the_replicas_change() {
 /// number of shared reads, or a read that missed what was written or read before it began.
 fn explore(seed: u64) -> Result<u64, String> {
     let (mut net, mut random) = (net(), SplitMix::new(seed));
-    let mut draw = |below: usize| random.draw() as usize % below;
-    let write_level = [Level::Quorum, Level::Serial][draw(2)];
+    let mut pick = |below: usize| random.draw() as usize % below;
+    let write_level = [Level::Quorum, Level::Serial][pick(2)];
     net.operate(0, put("k", "0", Level::All));
     let (mut floor, mut written, mut writing) = (0, 0, None);
     let mut reading = BTreeMap::new();
     for _ in 0..1_500 {
-        match draw(20) {
+        match pick(20) {
             0 => net.advance(1),
             1..5 => {
-                let level = [Level::Quorum, Level::Serial, Level::All][draw(3)];
-                reading.insert(net.begin(draw(2), read("k", level)), floor);
+                let level = [Level::Quorum, Level::Serial, Level::All][pick(3)];
+                reading.insert(net.begin(pick(2), read("k", level)), floor);
             }
             5 if writing.is_none() => {
                 written += 1;
                 // The stamps of two nodes rise with the time.
                 net.advance(1);
                 let next = put("k", &written.to_string(), write_level);
-                writing = Some(net.begin(draw(4), next));
+                writing = Some(net.begin(pick(4), next));
             }
             _ if net.queue.is_empty() => {}
             _ => {
-                let message = net.queue.remove(draw(net.queue.len()));
+                let message = net.queue.remove(pick(net.queue.len()));
                 net.deliver(message.expect("within the queue"));
             }
         }

@@ -48,7 +48,7 @@ impl Clock {
     }
 
     /// Generates an operation id.
-    pub(crate) fn draw(&mut self, now: Millis) -> Stamp {
+    pub(crate) fn generate(&mut self, now: Millis) -> Stamp {
         self.last = self.hlc(now).max(self.last + 1);
         Stamp::from_hlc(self.last, self.origin)
     }

@@ -137,7 +137,7 @@ pub(crate) struct Sent {
 }
 
 /// How long a coordinator tries before it gives up.
-const PATIENCE: Duration = Duration::from_secs(2);
+const TIMEOUT: Duration = Duration::from_secs(2);
 const SPECULATE_AFTER: Duration = Duration::from_millis(20);
 
 #[derive(Debug)]
@@ -198,7 +198,7 @@ impl Coordinator {
             replicas: all.len(),
             alive: all,
             level,
-            deadline: tick + PATIENCE,
+            deadline: tick + TIMEOUT,
         };
         let machine = match task {
             Task::Write(value) => {
@@ -281,7 +281,7 @@ impl Coordinator {
         match &mut self.machine {
             Machine::Write(write) => write.handle_timeout(tick),
             Machine::Read(read) => read.handle_timeout(tick),
-            Machine::Propose(proposer) if tick >= Tick(0) + PATIENCE => proposer.give_up(0),
+            Machine::Propose(proposer) if tick >= Tick(0) + TIMEOUT => proposer.give_up(0),
             Machine::Propose(proposer) => proposer.handle_timeout(&mut clock.context(tick, now)),
             Machine::Collect(collector) => collector.give_up(),
         }

@@ -104,7 +104,7 @@ impl Key {
         }
         let attempt = Attempt {
             action: task.action(),
-            op_id: clock.draw(self.now),
+            op_id: clock.generate(self.now),
             tried: false,
             need: 0,
             wants_current: false,

@@ -10,17 +10,17 @@ impl Rng {
         Self(SplitMix::new(seed))
     }
 
-    pub(crate) fn draw(&mut self) -> u64 {
+    pub(crate) fn next_u64(&mut self) -> u64 {
         self.0.draw()
     }
 
     /// Returns a number below `bound`, which must not be 0.
     pub(crate) fn below(&mut self, bound: usize) -> usize {
-        (self.draw() % bound as u64) as usize
+        (self.next_u64() % bound as u64) as usize
     }
 
     pub(crate) fn chance(&mut self, percent: u64) -> bool {
-        self.draw() % 100 < percent
+        self.next_u64() % 100 < percent
     }
 
     pub(crate) fn pick<T: Copy>(&mut self, from: &[T]) -> T {

@@ -89,7 +89,7 @@ pub(crate) struct Scenario {
 const MOST_OPS: usize = 10;
 
 impl Scenario {
-    pub(crate) fn draw(rng: &mut Rng, mode: Mode, roles: Roles, has_fast_rounds: bool) -> Self {
+    pub(crate) fn generate(rng: &mut Rng, mode: Mode, roles: Roles, has_fast_rounds: bool) -> Self {
         let is = |m: Mode| mode == m;
         let mix = is(Mode::Mix);
         let asks_again = is(Mode::Retry) || is(Mode::Collect) && rng.chance(50) || mix;
@@ -180,7 +180,7 @@ impl Scenario {
             query_answered: rng.chance(25),
             any_success: rng.chance(30),
             lost_answers: if rng.chance(50) {
-                rng.draw() & rng.draw()
+                rng.next_u64() & rng.next_u64()
             } else {
                 0
             },

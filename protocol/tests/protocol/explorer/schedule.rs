@@ -48,7 +48,7 @@ pub(crate) fn run_with(
     traced: bool,
 ) -> Outcome {
     let mut rng = Rng::new(seed);
-    let scenario = Scenario::draw(&mut rng, mode, roles, seed & FAST != 0);
+    let scenario = Scenario::generate(&mut rng, mode, roles, seed & FAST != 0);
     let mut world = World::new(&scenario, broken, traced);
     let mut weather = Weather {
         slow: rng.pick(&[10, 25, 40, 60]),

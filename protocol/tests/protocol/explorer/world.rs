@@ -189,7 +189,7 @@ impl<'a> World<'a> {
 
     /// Begins an operation, and generates its id.
     fn invoke(&mut self, client: usize, op: usize) {
-        let op_id = self.actors[client].clock.draw(self.now);
+        let op_id = self.actors[client].clock.generate(self.now);
         let serial = (0..self.replicas.len())
             .filter(|r| self.replicas[*r].register.is_serial())
             .collect();

@@ -114,7 +114,7 @@ impl Report {
         });
         // The last number proves that both runs of a seed consumed as many.
         let (mut trace, acted) = (world.network.lock().trace.clone(), journal.acted.borrow());
-        trace.add(world.now(), "end", &[world.draw()], String::new);
+        trace.add(world.now(), "end", &[world.random_u64()], String::new);
         let parts = Parts::default().with(acted.iter().flat_map(|it| it.iter()));
         let verdict = Verdict {
             seed,

@@ -29,8 +29,8 @@ impl Operator {
         world.report_free_bytes(if is_cramped { 0 } else { AMPLE_BYTES });
         self.say("turns auto-remove on");
         // An upgrade may have to wait for the operator's later changes.
-        let patience = journal.healed_at().since(journal.now()) + OUTAGE;
-        let is_on = timeout(patience, self.set_auto_remove(Some(DELAY)))
+        let limit = journal.healed_at().since(journal.now()) + OUTAGE;
+        let is_on = timeout(limit, self.set_auto_remove(Some(DELAY)))
             .await
             .is_ok();
         if is_on {
@@ -53,7 +53,7 @@ impl Operator {
 
     /// Takes a node down for a while. Returns whether it was removed.
     async fn cause_outage(&self, node: usize, random: &mut Random) -> bool {
-        let (journal, faults) = (&self.journal, self.draw_outage(node, random).await);
+        let (journal, faults) = (&self.journal, self.plan_outage(node, random).await);
         let is_gone = self.endure(node, &faults, random.chance(0.25)).await;
         journal.spared.set(None);
         faults.iter().for_each(|it| self.world().release(&it.kind));
@@ -70,7 +70,7 @@ impl Operator {
     }
 
     /// Generates faults that make a node look dead to some members, or to all.
-    async fn draw_outage(&self, node: usize, random: &mut Random) -> Vec<Fault> {
+    async fn plan_outage(&self, node: usize, random: &mut Random) -> Vec<Fault> {
         let mut others = self.world().members();
         others.retain(|it| *it != node);
         random.shuffle(&mut others);

@@ -20,8 +20,8 @@ impl Operator {
     pub(super) async fn overload(&self, random: &mut Random) -> bool {
         let (journal, net, plan) = (&self.journal, &self.journal.net, &self.journal.plan);
         // With these, the usual load alone may be too much.
-        let is_roomy = !(plan.is_tight || plan.has_megabytes || plan.is_crowded());
-        let is_judged = is_roomy && random.chance(0.6) && Box::pin(self.await_calm()).await;
+        let has_headroom = !(plan.is_tight || plan.has_megabytes || plan.is_crowded());
+        let is_judged = has_headroom && random.chance(0.6) && Box::pin(self.await_calm()).await;
         self.say("overloads the cluster");
         net.limit_throughput(THROUGHPUT);
         let flood = self.read_at(9, TICK, FLOOD).await;

@@ -228,10 +228,10 @@ impl Operator {
             let is_old = told.is_some_and(|it| it.doubt == Some(Doubt::OldRelease));
             let mut seen = journal.observations(key);
             seen.retain(|it| it.is_up_to_date);
-            let is_sound = |it: &&Observation| !world.machine(it.node.0 as usize).has_flipped();
+            let is_healthy = |it: &&Observation| !world.machine(it.node.0 as usize).has_flipped();
             let kept = seen
                 .iter()
-                .filter(is_sound)
+                .filter(is_healthy)
                 .flat_map(|it| versions_of(it, &seen));
             let named = undecided.keys.get(&journal.name_of(subject.space));
             let is_unrecorded = *at < journal.facts.borrow().upgraded_at;

@@ -72,8 +72,8 @@ pub(super) struct Plan {
 impl Plan {
     pub(super) fn new(preset: &Preset, seed: &Random) -> Self {
         let (random, is_long) = (&mut seed.fork("plan", 0), preset.days.is_some());
-        let has_regions = preset.draw_regions(random);
-        let parts = preset.draw_parts(has_regions, &mut seed.fork("parts", 0));
+        let has_regions = preset.pick_regions(random);
+        let parts = preset.pick_parts(has_regions, &mut seed.fork("parts", 0));
         let layout = Layout::new(has_regions, is_long, parts, random);
         let is_crowded = random.chance(0.04) && !has_regions && !is_long;
         let is_absent = parts.has(Part::Absence);
@@ -173,7 +173,7 @@ impl Plan {
             if left.is_zero() && !has_next {
                 return;
             }
-            parts = preset.draw_parts(self.layout.has_regions(), random);
+            parts = preset.pick_parts(self.layout.has_regions(), random);
             parts = parts.without((self.grace == GRACE && !self.is_long).then_some(Part::Absence));
         }
     }

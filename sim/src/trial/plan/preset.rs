@@ -50,13 +50,13 @@ pub(in crate::trial) struct Preset {
 }
 
 impl Preset {
-    pub(super) fn draw_regions(&self, random: &mut Random) -> bool {
-        let drawn = random.chance(0.4) || self.with.has_any(&REGIONAL);
-        self.has_regions.unwrap_or(drawn)
+    pub(super) fn pick_regions(&self, random: &mut Random) -> bool {
+        let picked = random.chance(0.4) || self.with.has_any(&REGIONAL);
+        self.has_regions.unwrap_or(picked)
     }
 
     /// Picks parts. Few parts let each one reach its rare states, and many let them meet.
-    pub(super) fn draw_parts(&self, has_regions: bool, random: &mut Random) -> Parts {
+    pub(super) fn pick_parts(&self, has_regions: bool, random: &mut Random) -> Parts {
         let density = random.weighted(&[(4, 0.1), (4, 0.25), (2, 0.5), (1, 0.75)]);
         let share = |part: Part| match part {
             Part::Plain | Part::Serial | Part::Partitions | Part::Crashes => 0.85,
@@ -72,11 +72,11 @@ impl Preset {
             Part::SickNode | Part::Overload => density / 2.0,
             _ => density,
         };
-        let drawn = Part::ALL
+        let picked = Part::ALL
             .iter()
             .copied()
             .filter(|it| random.chance(share(*it)));
-        let parts = self.with.with(drawn).without(self.without.iter());
+        let parts = self.with.with(picked).without(self.without.iter());
         let parts = parts.without(REGIONAL.into_iter().filter(|_| !has_regions));
         let parts = parts.without((!cfg!(feature = "backups")).then_some(Part::Backups));
         let parts = parts.without((!cfg!(feature = "s3")).then_some(Part::S3));

@@ -94,8 +94,8 @@ impl Round {
             }
         }
         round.changes.sort();
-        round.draw_troubles(plan, random);
-        round.draw_bursts(plan, &mut random.fork("bursts", 0));
+        round.add_troubles(plan, random);
+        round.add_bursts(plan, &mut random.fork("bursts", 0));
         round
     }
 
@@ -114,7 +114,7 @@ impl Round {
     }
 
     /// Picks when the users are busy: mostly when faults begin and end, and when the operator acts.
-    fn draw_bursts(&mut self, plan: &Plan, random: &mut Random) {
+    fn add_bursts(&mut self, plan: &Plan, random: &mut Random) {
         let faults = self
             .troubles
             .iter()

@@ -6,7 +6,7 @@ use dunlin_protocol::Mark;
 
 use super::Plan;
 use super::round::Round;
-use crate::faults::{Drawing, Fault, Kind, Pace};
+use crate::faults::{Fault, Generator, Kind, Pace};
 use crate::random::Random;
 use crate::site::Site;
 use crate::trial::part::Part;
@@ -50,16 +50,16 @@ pub(in crate::trial) enum Scope {
 }
 
 impl Round {
-    pub(super) fn draw_troubles(&mut self, plan: &Plan, seed: &Random) {
-        self.draw_common(plan, &mut seed.fork("faults", 0));
+    pub(super) fn add_troubles(&mut self, plan: &Plan, seed: &Random) {
+        self.add_common(plan, &mut seed.fork("faults", 0));
         for part in self.parts.iter() {
             let random = &mut seed.fork(part.name(), 1);
             match part {
-                Part::Partitions => self.draw_cuts(plan, random),
-                Part::Crashes => self.draw_aimed_crashes(plan, random),
-                Part::Rot => self.draw_rot(plan, random),
-                Part::Absence => self.draw_absence(plan, random),
-                _ => (0..random.between(1, 2)).for_each(|_| self.draw_brief(plan, part, random)),
+                Part::Partitions => self.add_cuts(plan, random),
+                Part::Crashes => self.add_aimed_crashes(plan, random),
+                Part::Rot => self.add_rot(plan, random),
+                Part::Absence => self.add_absence(plan, random),
+                _ => (0..random.between(1, 2)).for_each(|_| self.add_brief(plan, part, random)),
             }
         }
         self.troubles.sort_by_key(|it| it.fault.begins);
@@ -73,8 +73,8 @@ impl Round {
     }
 
     /// Generates the faults that the tests of applications get, too. A short round may have fewer.
-    fn draw_common(&mut self, plan: &Plan, random: &mut Random) {
-        let drawing = Drawing {
+    fn add_common(&mut self, plan: &Plan, random: &mut Random) {
+        let generator = Generator {
             nodes: plan.layout.founders,
             clients: plan.users + 3,
             // Rot is generated separately.
@@ -82,8 +82,8 @@ impl Round {
             pace: Pace::Within(Duration::from_millis(300)..self.length),
         };
         let share = self.length.as_secs_f64() / random.weighted(&[(2, 40.0), (1, 20.0)]);
-        for fault in drawing
-            .draw(random)
+        for fault in generator
+            .generate(random)
             .into_iter()
             .filter(|_| random.chance(share))
         {
@@ -110,7 +110,7 @@ impl Round {
     }
 
     /// Generates faults that keep replicas behind while clients still reach them.
-    fn draw_cuts(&mut self, plan: &Plan, random: &mut Random) {
+    fn add_cuts(&mut self, plan: &Plan, random: &mut Random) {
         let layout = &plan.layout;
         if random.chance(0.4) {
             let others = (1..=layout.machines.len()).map(Site::Node).collect();
@@ -158,7 +158,7 @@ impl Round {
     }
 
     /// Generates crashes at moments that random ones would hardly ever hit.
-    fn draw_aimed_crashes(&mut self, plan: &Plan, random: &mut Random) {
+    fn add_aimed_crashes(&mut self, plan: &Plan, random: &mut Random) {
         for (at, part) in self.changes.clone() {
             let moves = [Part::Members, Part::Replicas, Part::Invitations].contains(&part);
             for _ in 0..random.between(0, 1 + u64::from(moves)) {
@@ -192,7 +192,7 @@ impl Round {
     }
 
     /// Generates flipped bits. Mostly they are all on one node.
-    fn draw_rot(&mut self, plan: &Plan, random: &mut Random) {
+    fn add_rot(&mut self, plan: &Plan, random: &mut Random) {
         let usual = node(plan, random);
         for _ in 0..random.between(1, 3) {
             let node = if random.chance(0.15) {
@@ -212,7 +212,7 @@ impl Round {
     }
 
     /// Generates a fault of some seconds, which often hits all nodes at once.
-    fn draw_brief(&mut self, plan: &Plan, part: Part, random: &mut Random) {
+    fn add_brief(&mut self, plan: &Plan, part: Part, random: &mut Random) {
         let node = node(plan, random);
         let fault = match part {
             Part::FailedReads if random.chance(0.5) => Fault::failing_reads(node),
@@ -248,7 +248,7 @@ impl Round {
     }
 
     /// Keeps a node away during the rest. It may return with a wrong clock, or over a slow network.
-    fn draw_absence(&mut self, plan: &Plan, random: &mut Random) {
+    fn add_absence(&mut self, plan: &Plan, random: &mut Random) {
         let node = node(plan, random);
         let away = match random.index(5) {
             0 | 1 => Fault::crash(node),

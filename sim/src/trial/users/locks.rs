@@ -47,10 +47,10 @@ impl Lockers {
     /// Lets one of the two clients take the lock again and again during a round.
     pub(in crate::trial) async fn work(self: Rc<Self>, number: usize, mut random: Random) {
         while self.journal.is_busy.get() {
-            let patience = random.millis(0, 3_000);
+            let max_wait = random.millis(0, 3_000);
             // The future may be dropped with a request in flight.
-            let limit = random.weighted(&[(1, patience / 100), (4, LEASE * 10)]);
-            if let Ok(Ok(lock)) = tokio::time::timeout(limit, self.acquire(number, patience)).await
+            let limit = random.weighted(&[(1, max_wait / 100), (4, LEASE * 10)]);
+            if let Ok(Ok(lock)) = tokio::time::timeout(limit, self.acquire(number, max_wait)).await
             {
                 tokio::time::sleep(random.exponential(LEASE / 2).min(LEASE * 2)).await;
                 if let Some(lock) = Rc::into_inner(lock).filter(|_| random.chance(0.5)) {
@@ -69,7 +69,7 @@ impl Lockers {
             .await;
     }
 
-    async fn acquire(&self, number: usize, patience: Duration) -> crate::Result<Rc<Lock>> {
+    async fn acquire(&self, number: usize, max_wait: Duration) -> crate::Result<Rc<Lock>> {
         let journal = &self.journal;
         let client =
             self.clients[number].in_keyspace(&journal.name_of(journal.plan.keys[self.key].space));
@@ -78,7 +78,7 @@ impl Lockers {
             client
                 .lock(LOCK)
                 .ttl(LEASE)
-                .within(patience)
+                .within(max_wait)
                 .await?
                 .ok_or("it is taken")?,
         );

@@ -22,7 +22,7 @@ use crate::trial::plan::keys::{PREFIX, Usage};
 use crate::trial::plan::round::Burst;
 
 /// Number of operations among which a batch looks for its members.
-const BATCH_DRAWS: usize = 24;
+const BATCH_PICKS: usize = 24;
 
 /// The parts of a run in which every operation must succeed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -190,14 +190,14 @@ impl Workload {
             let delete = self.intent(key, Choice::Delete(self.write_level(key)));
             return UserStep::DeletePrefix(self.vary(delete));
         }
-        let first = self.draw(key, burst);
+        let first = self.pick(key, burst);
         if self.has(Part::Batches) && !first.action.is_conditional() && self.random.chance(0.35) {
             return UserStep::Batch(self.batch(first, burst));
         }
         UserStep::Operate(first)
     }
 
-    fn draw(&mut self, key: usize, burst: &Burst) -> Intent {
+    fn pick(&mut self, key: usize, burst: &Burst) -> Intent {
         let choice = if burst.is_ending {
             self.ending(key)
         } else if self.random.chance(self.journal.plan.read_share) {
@@ -223,10 +223,10 @@ impl Workload {
         let mut keys = Vec::from_iter(burst.keys.clone());
         keys.extend(journal.round().hot.clone().filter(|_| !burst.is_ending));
         let (most, mut all) = (2 + self.random.index(3), vec![first]);
-        for _ in 0..BATCH_DRAWS {
+        for _ in 0..BATCH_PICKS {
             let key = keys[self.random.index(keys.len())];
             if all.len() < most && all.iter().all(|it| it.key != key) {
-                let other = self.draw(key, burst);
+                let other = self.pick(key, burst);
                 if kind(&other) == kind(&all[0]) {
                     all.push(other);
                 }

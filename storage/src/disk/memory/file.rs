@@ -68,9 +68,9 @@ impl MemoryFile {
     }
 
     /// Changes the file, and counts that as an operation. If the disk stops there, the change is
-    /// made and not synced. `has_room` tells whether the new part of the file has space on the
+    /// made and not synced. `has_space` tells whether the new part of the file has space on the
     /// disk, or is only promised it.
-    fn change(&self, state: &mut State, change: Change, has_room: bool) -> io::Result<()> {
+    fn change(&self, state: &mut State, change: Change, has_space: bool) -> io::Result<()> {
         let stopped = state.operate();
         if stopped.is_err() && !state.is_last_operation() {
             return stopped;
@@ -81,7 +81,7 @@ impl MemoryFile {
             .ok_or(io::ErrorKind::NotFound)?;
         change.apply(&mut inode.bytes);
         let len = inode.bytes.len() as u64;
-        inode.allocated = if has_room {
+        inode.allocated = if has_space {
             len
         } else {
             inode.allocated.min(len)
@@ -185,14 +185,14 @@ impl DiskFile for MemoryFile {
             .ok_or(io::ErrorKind::NotFound)?
             .bytes
             .len() as u64;
-        let has_room = state.reach(self.file, len) == len;
+        let has_space = state.reach(self.file, len) == len;
         let fails = is_due(&mut state.faults.sync);
         let inode = state
             .files
             .get_mut(&self.file)
             .ok_or(io::ErrorKind::NotFound)?;
         let changes = std::mem::take(&mut inode.unsynced);
-        if fails || !has_room {
+        if fails || !has_space {
             inode.stranded.extend(changes);
             return Err(if fails { failed("a sync") } else { full() });
         }

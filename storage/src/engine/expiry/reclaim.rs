@@ -70,7 +70,7 @@ impl Engine {
             Err(error) => return Err(error),
         }
         self.freeze_even_empty();
-        let made = self.make_room(&mut self.lock_writer());
+        let made = self.allocate_space(&mut self.lock_writer());
         made.map_err(|error| self.poisoned_with(error))
     }
 

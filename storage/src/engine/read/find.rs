@@ -20,7 +20,7 @@ impl Engine {
         let full = FullKey::new(key);
         let shard = self.memtable.lock(key.partition);
         let (view, freezes) = (self.view(), shard.freezes);
-        let fills = self.options.fills_cache && shard.cache.has_room();
+        let fills = self.options.fills_cache && shard.cache.has_space();
         drop(shard);
         match view.probe(full.bytes(), full.hash) {
             Probe::Unknown => {
@@ -92,11 +92,11 @@ impl Engine {
         drop(shard);
         let cache = |body: &[u8], to_cache: Option<(TableId, Block)>| {
             let mut shard = self.memtable.lock(key.partition);
-            let has_room = shard.cache.has_room();
+            let has_space = shard.cache.has_space();
             shard.cache_entry(freezes, full.hash, full.bytes(), body);
             drop(shard);
             // While the cache has space, it also takes the other entries of the block.
-            if let Some((table, block)) = to_cache.filter(|_| has_room) {
+            if let Some((table, block)) = to_cache.filter(|_| has_space) {
                 self.cache_block(&view, freezes, table, block);
             }
         };

@@ -288,12 +288,12 @@ impl Walk {
                 _ => table.read_block(number, self.wait)?,
             };
             self.block = Some((number, block.clone()));
-            let goes_on = if first.is_reverse() {
+            let continues = if first.is_reverse() {
                 self.descend(block, prefix, partition, first)
             } else {
                 self.ascend(block, prefix, partition, first)
             };
-            if !goes_on.map_err(|Malformed| table.malformed(number))? {
+            if !continues.map_err(|Malformed| table.malformed(number))? {
                 return Ok(());
             }
             // The partition is in two blocks only if their separator belongs to it.
@@ -341,7 +341,7 @@ impl Walk {
         partition: PartitionId,
         first: &mut FirstKeys,
     ) -> Result<bool, Malformed> {
-        let (is_nearest, mut goes_on) = (self.nearest.is_empty(), true);
+        let (is_nearest, mut continues) = (self.nearest.is_empty(), true);
         let mut cursor = BlockCursor::seek(block, prefix)?;
         while let Some(full) = cursor.key().filter(|full| **full < *self.from) {
             let key = full.strip_prefix(prefix).ok_or(Malformed)?;
@@ -349,12 +349,12 @@ impl Walk {
                 key.clone_into(&mut self.nearest);
             }
             if first.is_beyond(key) {
-                goes_on = false
+                continues = false
             } else {
                 first.offer(partition, key, cursor.body(), Default::default())
             }
             cursor.advance()?;
         }
-        Ok(goes_on)
+        Ok(continues)
     }
 }

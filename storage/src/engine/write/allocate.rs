@@ -22,24 +22,24 @@ impl Engine {
     /// Allocates the space that the options ask for, ahead of the log and for maintenance's
     /// reserve, or as much as the disk has. Tells
     /// [`Backpressure`](crate::log::backpressure::Backpressure) whether the disk is full.
-    pub(crate) fn make_room(&self, writer: &mut Writer) -> Result<(), WriteError> {
-        let is_at_rest = self.log.is_at_rest();
-        if !is_at_rest {
+    pub(crate) fn allocate_space(&self, writer: &mut Writer) -> Result<(), WriteError> {
+        let is_idle = self.log.is_idle();
+        if !is_idle {
             self.backpressure.set_rested_limit(u64::MAX);
         }
         if writer.reserve.is_lent {
             // What is free now is meant for maintenance.
             return Ok(());
         }
-        let room = if is_at_rest {
-            self.options.room_at_rest()
+        let space = if is_idle {
+            self.options.idle_space()
         } else {
-            self.options.room_target()
+            self.options.space_target()
         };
         // On a disk that is nearly full, this is the order of importance.
-        let is_full = !self.make_log_room(writer, self.options.disk_reserve_bytes)?
+        let is_full = !self.allocate_log(writer, self.options.disk_reserve_bytes)?
             || !self.keep_reserve(&mut writer.reserve)?
-            || !self.make_log_room(writer, room)?;
+            || !self.allocate_log(writer, space)?;
         self.note_reserve(&writer.reserve, is_full);
         // A deferred batch comes before new writes, and maintenance only looks for one on a full
         // disk.
@@ -50,13 +50,13 @@ impl Engine {
 
     /// Allocates until there are `target` bytes ahead of the log. Returns `false` if the disk is
     /// full.
-    fn make_log_room(&self, writer: &mut Writer, target: u64) -> Result<bool, WriteError> {
+    fn allocate_log(&self, writer: &mut Writer, target: u64) -> Result<bool, WriteError> {
         loop {
-            let room = self.log.room();
-            if room.bytes >= target {
+            let space = self.log.space();
+            if space.bytes >= target {
                 return Ok(true);
             }
-            let made = match room.extensible {
+            let made = match space.extensible {
                 Some((segment, reserved)) => self.extend(&segment, reserved),
                 None => self.add_spare(writer),
             };
@@ -71,10 +71,10 @@ impl Engine {
     /// log leaves its segment early.
     pub(crate) fn prepare_spare(&self) -> Result<(), WriteError> {
         let writer = &mut *self.lock_writer();
-        let target = if self.log.is_at_rest() {
+        let target = if self.log.is_idle() {
             0
         } else {
-            self.options.room_target().min(self.options.segment_bytes)
+            self.options.space_target().min(self.options.segment_bytes)
         };
         loop {
             let made = match self.log.first_spare() {

@@ -36,13 +36,13 @@ impl Engine {
                 if self.backpressure.has_rested_limit() {
                     // After an idle period there is little space, and other threads append while
                     // this batch is written.
-                    self.make_room(&mut writer)?;
+                    self.allocate_space(&mut writer)?;
                 }
                 if !self.write_batch(&mut writer, batch, first)? {
                     return Ok(false);
                 }
             }
-            self.make_room(&mut writer)?;
+            self.allocate_space(&mut writer)?;
             self.add_pause(&mut writer);
             Ok(is_pending)
         };

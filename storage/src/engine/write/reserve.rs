@@ -28,17 +28,17 @@ impl Engine {
     /// Makes the reserve as long as it has to be. Returns `false` if the disk is full.
     pub(crate) fn keep_reserve(&self, reserve: &mut Reserve) -> Result<bool, WriteError> {
         let step = self.options.allocation_step();
-        let is_at_rest = self.log.is_at_rest();
+        let is_idle = self.log.is_idle();
         // When idle, the file is kept tight, because an idle node should take little space.
-        let grain = if is_at_rest { step / 16 } else { step };
+        let grain = if is_idle { step / 16 } else { step };
         // A new segment and the manifest need space in any case: no old segment is removed without
         // them.
         let piece = self.backlog.piece_bytes.load(Ordering::Relaxed);
         let piece = piece.max(step + grain);
         // What is appended before the writer thread looks again has to be flushed, too.
         let unflushed = self.memtable.unflushed_bytes();
-        let flush = if is_at_rest {
-            let upto = unflushed + self.options.ahead_at_rest();
+        let flush = if is_idle {
+            let upto = unflushed + self.options.ahead_when_idle();
             self.backpressure.set_rested_limit(upto);
             // Maintenance comes when half of the log's own reserve is used up.
             upto + self.options.disk_reserve_bytes / 2
@@ -47,7 +47,7 @@ impl Engine {
         };
         let len = (flush + piece).next_multiple_of(grain);
         // Under load the memtable soon takes again what a flush has freed.
-        let slack = if is_at_rest || self.is_disk_full() {
+        let slack = if is_idle || self.is_disk_full() {
             0
         } else {
             self.options.memtable_bytes
@@ -80,7 +80,7 @@ impl Engine {
 
     /// Whether there is space that can be lent to maintenance.
     pub(crate) fn has_reserve(&self) -> bool {
-        self.lock_writer().reserve.has_room()
+        self.lock_writer().reserve.has_space()
     }
 
     /// Whether maintenance uses the reserve now.
@@ -110,7 +110,7 @@ impl Engine {
         }
         let mut writer = self.lock_writer();
         writer.reserve.is_lent = false;
-        self.make_room(&mut writer)
+        self.allocate_space(&mut writer)
             .map_err(|error| self.poisoned_with(error))?;
         let has_deferred = writer.deferred.is_some();
         drop(writer);

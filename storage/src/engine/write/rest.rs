@@ -2,8 +2,8 @@
 
 use crate::engine::Engine;
 use crate::error::WriteError;
-use crate::log::room::ALLOCATION_STEP;
 use crate::log::segment::SEGMENT_HEADER_LEN;
+use crate::log::space::ALLOCATION_STEP;
 use crate::sync::atomic::Ordering;
 
 /// A log that wastes less than this is left alone.
@@ -35,7 +35,7 @@ impl Engine {
             return Ok(newest.moment.position <= self.durable_upto().0);
         }
         self.log.rest();
-        let was_lazy = self.log.is_at_rest() && self.backlog.is_lazy.swap(false, Ordering::Relaxed);
+        let was_lazy = self.log.is_idle() && self.backlog.is_lazy.swap(false, Ordering::Relaxed);
         (self.backlog.is_inventory_stale).fetch_or(was_lazy, Ordering::Relaxed);
         // Nothing should stay of forgotten keys, however little it is.
         let has_forgotten = self.backlog.has_forgotten.swap(false, Ordering::Relaxed);
@@ -49,7 +49,7 @@ impl Engine {
         {
             return Ok(self.leave_segment()? && self.freeze_even_empty());
         }
-        self.give_room_back()?;
+        self.release_space()?;
         let is_due = self.is_compaction_due(&self.view());
         self.backlog.is_due.store(is_due, Ordering::Relaxed);
         if !is_due {
@@ -92,9 +92,9 @@ impl Engine {
     fn wasted_by_spare(&self) -> u64 {
         if self.log.has_spare() {
             self.log
-                .room()
+                .space()
                 .bytes
-                .saturating_sub(self.options.room_at_rest())
+                .saturating_sub(self.options.idle_space())
         } else {
             0
         }
@@ -127,11 +127,11 @@ impl Engine {
     }
 
     /// Releases the space ahead of the log that is not needed when idle.
-    fn give_room_back(&self) -> Result<(), WriteError> {
+    fn release_space(&self) -> Result<(), WriteError> {
         let mut writer = self.lock_writer();
-        let room = self.options.room_at_rest();
+        let space = self.options.idle_space();
         if self.is_disk_full() {
-            self.make_room(&mut writer)
+            self.allocate_space(&mut writer)
                 .map_err(|error| self.poisoned_with(error))?;
         } else if !writer.reserve.is_lent {
             self.keep_reserve(&mut writer.reserve)
@@ -143,11 +143,11 @@ impl Engine {
             .segments
             .get(&writer.current.id)
             .map_or(u64::MAX, |listing| listing.least_len);
-        if self.log.room().bytes < room + ALLOCATION_STEP || self.log.has_spare() {
+        if self.log.space().bytes < space + ALLOCATION_STEP || self.log.has_spare() {
             return Ok(());
         }
         let segment = writer.current.clone();
-        let Some(reserved) = self.log.shrink(segment.id, room, least) else {
+        let Some(reserved) = self.log.shrink(segment.id, space, least) else {
             return Ok(());
         };
         let cut = segment

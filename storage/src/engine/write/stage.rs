@@ -59,8 +59,8 @@ impl Engine {
     pub fn stage(&self, records: &[(KeyRef<'_>, &Record)]) -> Result<Vec<Staged>, WriteError> {
         let unflushed = self.memtable.unflushed_bytes();
         if let Err(refusal) = self.backpressure.admit_staging(unflushed) {
-            if refusal.wants_room {
-                self.log.ask_for_room();
+            if refusal.wants_space {
+                self.log.ask_for_space();
             }
             return Err(refusal.error);
         }

@@ -52,7 +52,7 @@ fn without_room_nothing_is_cached() {
         let mut cache = EntryCache::new(bytes);
         cache.insert(1, b"a", b"b");
         assert!(
-            look(&mut cache, b"a").is_none() && cache.bytes() == 0 && !cache.has_room(),
+            look(&mut cache, b"a").is_none() && cache.bytes() == 0 && !cache.has_space(),
             "{bytes}"
         );
     }
@@ -70,7 +70,7 @@ fn the_memory_is_used_and_never_exceeded() {
         assert!(cache.bytes() <= 256 << 10, "{}", cache.bytes());
     }
     assert!(
-        !cache.has_room() && cache.bytes() > 224 << 10,
+        !cache.has_space() && cache.bytes() > 224 << 10,
         "{}",
         cache.bytes()
     );

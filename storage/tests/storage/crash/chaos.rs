@@ -99,7 +99,7 @@ impl World {
     }
 
     /// Returns a key, and a record that was never written before.
-    fn draw(&mut self) -> (Key, Record, Vec<u8>) {
+    fn generate(&mut self) -> (Key, Record, Vec<u8>) {
         self.written += 1;
         let at = (
             self.random.below(PARTITIONS.into()) as u16,
@@ -112,7 +112,7 @@ impl World {
 
     /// Changes a key in one of several ways.
     fn change_a_key(&mut self) {
-        let (at, record, value) = self.draw();
+        let (at, record, value) = self.generate();
         let (engine, name) = (self.engine.clone(), [at.1]);
         let name = key(at.0, &name);
         let changed = match self.random.below(12) {
@@ -290,7 +290,7 @@ impl World {
             .stop_at(self.disk.operations() + 1 + self.random.below(120));
         let mut in_doubt = Vec::new();
         while !self.disk.is_stopped() {
-            let (at, record, value) = self.draw();
+            let (at, record, value) = self.generate();
             let is_stored = store(&self.engine, key(at.0, &[at.1]), &record).is_ok();
             let is_written = self.engine.write_pending().is_ok()
                 && self.engine.durable_upto() == self.engine.end();

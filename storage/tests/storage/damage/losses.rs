@@ -9,7 +9,7 @@ use dunlin_storage::{Disk, DiskFile, Engine, MemoryDisk, Options};
 
 use crate::support::{SMALL, flush, key, look, maintain, record, store, tombstone, value};
 
-const ROOMY: Options = Options {
+const LARGE: Options = Options {
     segment_bytes: 64 << 10,
     pending_limit_bytes: 16 << 10,
     table_bytes: 64 << 10,
@@ -36,7 +36,7 @@ fn copy_of(disk: &MemoryDisk) -> MemoryDisk {
 #[test]
 fn a_merge_skips_no_damage_that_was_not_reported() {
     let disk = MemoryDisk::new();
-    let engine = Engine::open(Arc::new(disk.clone()), ROOMY)
+    let engine = Engine::open(Arc::new(disk.clone()), LARGE)
         .expect("opens")
         .0;
     let name = |n: u64| n.to_be_bytes();
@@ -92,7 +92,7 @@ fn damage_of_one_partition_takes_no_record_of_another() {
         Arc::new(disk.clone()),
         Options {
             garbage_percent: 100,
-            ..ROOMY
+            ..LARGE
         },
     )
     .expect("opens")
@@ -139,7 +139,7 @@ fn rot_in_garbage_makes_no_partition_suspect_that_lost_nothing() {
         Arc::new(disk.clone()),
         Options {
             garbage_percent: 100,
-            ..ROOMY
+            ..LARGE
         },
     )
     .expect("opens")
@@ -207,7 +207,7 @@ impl Disk for Unclean {
 #[test]
 fn a_directory_opens_around_a_file_that_cannot_be_opened() {
     let disk = MemoryDisk::new();
-    let engine = Engine::open(Arc::new(disk.clone()), ROOMY)
+    let engine = Engine::open(Arc::new(disk.clone()), LARGE)
         .expect("opens")
         .0;
     store(&engine, key(0, b"a"), &record(1, [1; 300])).expect("stores");
@@ -215,7 +215,7 @@ fn a_directory_opens_around_a_file_that_cannot_be_opened() {
     drop(engine);
     disk.kill();
     for name in disk.names().into_iter().filter(|name| name.contains('/')) {
-        let opened = Engine::open(Arc::new(Unclean(copy_of(&disk), name.clone())), ROOMY);
+        let opened = Engine::open(Arc::new(Unclean(copy_of(&disk), name.clone())), LARGE);
         let (_, recovery) = opened.unwrap_or_else(|error| panic!("{name}: {error:?}"));
         assert!(recovery.damage_count > 0, "{name}");
     }
@@ -226,7 +226,7 @@ fn a_directory_opens_around_a_file_that_cannot_be_opened() {
 #[test]
 fn more_room_never_keeps_a_directory_from_opening() {
     let disk = MemoryDisk::new();
-    let engine = Engine::open(Arc::new(disk.clone()), ROOMY)
+    let engine = Engine::open(Arc::new(disk.clone()), LARGE)
         .expect("opens")
         .0;
     for n in 0..50u64 {
@@ -249,7 +249,7 @@ fn more_room_never_keeps_a_directory_from_opening() {
         let copy = copy_of(&disk);
         copy.set_capacity(Some(copy.used() + free));
         // The node is started again and again.
-        (0..3).any(|_| Engine::open(Arc::new(copy.clone()), ROOMY).is_ok())
+        (0..3).any(|_| Engine::open(Arc::new(copy.clone()), LARGE).is_ok())
     };
     let results: Vec<_> = (0..8u64)
         .chain(508..520)
@@ -350,7 +350,7 @@ fn a_full_disk_opens_beside_damage_that_loses_nothing() {
 #[test]
 fn rot_in_what_the_memtable_replaced_makes_no_partition_suspect() {
     let disk = MemoryDisk::new();
-    let engine = Engine::open(Arc::new(disk.clone()), ROOMY)
+    let engine = Engine::open(Arc::new(disk.clone()), LARGE)
         .expect("opens")
         .0;
     let put = |at, n: u64| {

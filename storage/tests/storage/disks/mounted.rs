@@ -27,7 +27,7 @@ const OPTIONS: Options = Options {
 };
 
 /// The space that the engine has. A larger disk is filled up to this.
-const ROOM: u64 = 6 << 20;
+const FREE_BYTES: u64 = 6 << 20;
 
 /// A file system that is mounted until it is dropped.
 struct Mounted {
@@ -137,7 +137,7 @@ fn check_in(dir: &Path) {
         .map(|stat| stat.f_bavail * stat.f_frsize)
         .expect("has a size");
     let others = dir.join("others");
-    let taken = free.saturating_sub(ROOM);
+    let taken = free.saturating_sub(FREE_BYTES);
     let file = fs::File::create(&others).expect("creates");
     if rustix::fs::fallocate(&file, FallocateFlags::empty(), 0, taken).is_err() {
         fs::write(&others, vec![0; usize::try_from(taken).expect("fits")]).expect("there is room");

@@ -131,7 +131,7 @@ fn ask(keyspace: KeyspaceId, upto: Option<PartitionId>, cx: &mut Context<'_>) ->
         end: Bytes::new(),
         task: GatherTask::Tallies { wall },
     };
-    let id = RequestId::new(cx.dispatch.draw(Owner::Quota), 0);
+    let id = RequestId::new(cx.dispatch.allocate(Owner::Quota), 0);
     cx.send(cx.me, id, &PeerRequest::Gather(gather));
     id
 }

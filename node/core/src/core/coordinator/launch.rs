@@ -62,7 +62,7 @@ impl Coordinator {
             Ok(flight) => flight,
             Err(refused) => return self.deliver(requester, refused, cx),
         };
-        let number = cx.dispatch.draw(Owner::Operation);
+        let number = cx.dispatch.allocate(Owner::Operation);
         let (operation, requests) = (&flight.operation, &flight.requests);
         let is_shared = is_shared(requester, operation);
         let tried = operation.tried;

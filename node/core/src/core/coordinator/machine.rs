@@ -134,7 +134,7 @@ pub(super) fn plain_machine(
         Action::Write { mutation, .. } => {
             let record = plain_record(operation.op_id, mutation)?;
             let mut write = Write::new(target, record, tried)
-                .with_patience(cx.peers.write_patience(list).min(longest_wait));
+                .with_patience(cx.peers.write_timeout(list).min(longest_wait));
             write.start();
             Some(Machine::Write(write))
         }

@@ -262,7 +262,7 @@ impl Coordinator {
     }
 
     /// Draws a seed for the random choices of one operation.
-    pub(crate) fn draw_seed(&mut self) -> u64 {
+    pub(crate) fn next_seed(&mut self) -> u64 {
         self.seeds.draw()
     }
 }

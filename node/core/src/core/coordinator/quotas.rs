@@ -78,7 +78,7 @@ impl Coordinator {
         let (options, timeout) = (RequestOptions::at(level), deadline.since(cx.now.tick) / 2);
         let (keyspace, id) = (operation.keyspace, operation.op_id);
         let read = own_request(keyspace, key, options, id, action, timeout, cx);
-        let number = cx.dispatch.draw(Owner::Nobody);
+        let number = cx.dispatch.allocate(Owner::Nobody);
         self.in_flight_bytes += operation.byte_len();
         let overwrite = Overwrite {
             requester,

@@ -36,7 +36,7 @@ impl Gossip {
     pub(crate) fn serve_timekeeper(&mut self, now: Now, out: &mut dyn Outbox) {
         self.lives.set_clock(self.timekeeper.note());
         if self.timekeeper.take_wants_samples() {
-            self.polls.hurry(now.tick);
+            self.polls.expedite(now.tick);
             for node in self.other_clocks() {
                 self.ask(node, now, out);
             }

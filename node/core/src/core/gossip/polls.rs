@@ -49,7 +49,7 @@ impl Polls {
     }
 
     /// Brings the next round forward.
-    pub(super) fn hurry(&mut self, now: Tick) {
+    pub(super) fn expedite(&mut self, now: Tick) {
         self.next_round = self.next_round.min(now + EAGER_ROUND);
     }
 
@@ -80,7 +80,7 @@ impl Polls {
             sent_at: now,
             deadline: now + timeout,
         });
-        self.hurry(now);
+        self.expedite(now);
     }
 
     fn last_id(&self) -> u64 {

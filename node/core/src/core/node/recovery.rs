@@ -30,7 +30,7 @@ impl Node {
     }
 
     /// Explains the strangers that have called for longer than a new member would.
-    pub(super) fn lasting_strangers(&self, now: Tick) -> Option<String> {
+    pub(super) fn persistent_strangers(&self, now: Tick) -> Option<String> {
         let (strangers, topology) = (&self.machines.jobs.topology.strangers, self.placement());
         let nodes = strangers.since(Strangers::CALL_WITHIN, topology.topology(), now);
         (!nodes.is_empty()).then(|| Strangers::explain(&nodes))

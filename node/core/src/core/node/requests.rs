@@ -226,7 +226,7 @@ impl Node {
             ClientRequest::RepairStatus => {
                 if repairs(self.gossip.placement()) {
                     self.with_jobs(now, out, |jobs, cx| {
-                        jobs.catch_up.hurry();
+                        jobs.catch_up.expedite();
                         jobs.catch_up.raise_watermarks(cx);
                     });
                 }

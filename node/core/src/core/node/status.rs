@@ -223,7 +223,7 @@ impl Node {
             return (Health::Starting, why);
         }
         if !self.is_ready() {
-            let strangers = self.lasting_strangers(now.tick);
+            let strangers = self.persistent_strangers(now.tick);
             let reason = strangers.unwrap_or_else(|| self.unconfirmed_clock());
             return (Health::Starting, reason);
         }
@@ -252,7 +252,7 @@ impl Node {
         if let Some(trouble) = self.unreadable_data() {
             return trouble;
         }
-        if let Some(reason) = self.lasting_strangers(now.tick) {
+        if let Some(reason) = self.persistent_strangers(now.tick) {
             return (Health::Lagging, reason);
         }
         if !self.clock.is_confirmed() {

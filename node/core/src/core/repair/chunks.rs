@@ -144,13 +144,13 @@ impl ChunkFetcher {
         if self.uploads.len() >= MAX_UPLOADS {
             self.uploads.retain(|_, at| now.since(*at) < UPLOAD_TTL);
         }
-        let has_room = self.uploads.len() < MAX_UPLOADS;
+        let has_capacity = self.uploads.len() < MAX_UPLOADS;
         match (&call.request, chunk) {
-            (RegisterRequest::Write { .. }, Some(chunk)) if has_room => {
+            (RegisterRequest::Write { .. }, Some(chunk)) if has_capacity => {
                 self.uploads.insert(chunk.upload, now);
             }
             (RegisterRequest::Write { record } | RegisterRequest::Accept { record, .. }, None) => {
-                if let Some(manifest) = record.content.manifest().filter(|_| has_room) {
+                if let Some(manifest) = record.content.manifest().filter(|_| has_capacity) {
                     self.uploads.entry(manifest.upload()).or_insert(now);
                 }
             }
@@ -159,9 +159,10 @@ impl ChunkFetcher {
                 let neighbours = Neighbours::of(keyspace, chunk.partition, cx);
                 let is_new =
                     !self.is_fetching(keyspace, chunk) && !self.wanted.contains(&(keyspace, chunk));
-                let has_room =
+                let has_capacity =
                     self.wanted.len() < MAX_WANTED && !cx.replica.engine().is_disk_full();
-                if neighbours.has_far && neighbours.later.contains(&from) && is_new && has_room {
+                if neighbours.has_far && neighbours.later.contains(&from) && is_new && has_capacity
+                {
                     self.wanted.push_back((keyspace, chunk));
                 }
             }
@@ -194,7 +195,7 @@ impl ChunkFetcher {
 
     /// Asks the next replica for a chunk, or gives up after the last one.
     fn fetch_from_next(&mut self, mut fetch: Fetch, cx: &mut JobContext<'_, '_>) {
-        let id = RequestId::new(cx.dispatch.draw(OWNER), 0);
+        let id = RequestId::new(cx.dispatch.allocate(OWNER), 0);
         if fetch.near.is_empty() && !cx.is_remote(fetch.from) && self.is_coming(&fetch, cx) {
             let at = cx.now.tick + PAUSE;
             cx.dispatch.set_timer(at, id.number());

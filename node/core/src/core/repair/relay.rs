@@ -94,7 +94,7 @@ impl Relays {
             && cx.peers.is_alive(*relay)
             && self.kept_bytes < MAX_KEPT_BYTES
         {
-            let (relay, number) = (*relay, cx.dispatch.draw(OWNER));
+            let (relay, number) = (*relay, cx.dispatch.allocate(OWNER));
             let open = BTreeMap::from_iter((0..).zip(others.iter().copied()));
             let ids = open.iter();
             let ids = ids.map(|(slot, (node, _))| (*node, RequestId::new(number, *slot).0));
@@ -191,7 +191,7 @@ impl Relays {
                 reply(reply_to, refusal, cx);
                 continue;
             }
-            let id = RequestId::new(cx.dispatch.draw(OWNER), 0);
+            let id = RequestId::new(cx.dispatch.allocate(OWNER), 0);
             let timer = cx.now.tick + PASS_TIMEOUT;
             cx.dispatch.set_timer(timer, id.number());
             let passed = Passed {

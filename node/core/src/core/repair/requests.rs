@@ -35,7 +35,7 @@ impl<T> Requests<T> {
 
     /// Notes a request, and returns its id.
     pub(super) fn note(&mut self, node: NodeId, purpose: T, cx: &mut Context<'_>) -> RequestId {
-        let (number, at) = (cx.dispatch.draw(Owner::Job(self.kind)), cx.now.tick);
+        let (number, at) = (cx.dispatch.allocate(Owner::Job(self.kind)), cx.now.tick);
         let id = RequestId::new(number, 0);
         self.asked.insert(id, InFlight { node, at, purpose });
         id

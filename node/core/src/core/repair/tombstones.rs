@@ -243,7 +243,7 @@ impl TombstoneCollector {
             is_overloaded: false,
             retries: 0,
         };
-        let id = cx.dispatch.draw(OWNER);
+        let id = cx.dispatch.allocate(OWNER);
         self.batches.insert(id, batch);
         self.advance(id, cx);
     }

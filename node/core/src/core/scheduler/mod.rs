@@ -142,7 +142,7 @@ impl Scheduler {
         let topology = cx.placement.topology().clone();
         for node in topology.members.iter().map(|member| member.id) {
             if node != cx.me && cx.peers.is_alive(node) {
-                let id = RequestId::new(cx.dispatch.draw(Owner::Job(JobKind::Load)), 0);
+                let id = RequestId::new(cx.dispatch.allocate(Owner::Job(JobKind::Load)), 0);
                 poll.awaited.insert(id, node);
                 cx.send(
                     node,

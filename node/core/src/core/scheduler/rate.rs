@@ -15,7 +15,7 @@ pub(super) struct Rate {
     floor: u64,
     current: u64,
     rounds_at_floor: u32,
-    rounds_at_rest: u32,
+    idle_rounds: u32,
 }
 
 impl Rate {
@@ -34,8 +34,8 @@ impl Rate {
 
     /// Notes a round without background work. Returns whether the rate starts over.
     pub(super) fn rest(&mut self) -> bool {
-        self.rounds_at_rest += 1;
-        let starts_over = self.rounds_at_rest >= RESTART_ROUNDS;
+        self.idle_rounds += 1;
+        let starts_over = self.idle_rounds >= RESTART_ROUNDS;
         if starts_over {
             *self = Self::new(self.floor);
         }
@@ -49,7 +49,7 @@ impl Rate {
 
     /// Learns from a round in which `late` of the clients' `requests` were late.
     pub(super) fn adjust(&mut self, requests: u64, late: u64, spent_bytes: u64) {
-        self.rounds_at_rest = 0;
+        self.idle_rounds = 0;
         let next = if late > 1 && late * 1_000 > requests * LATE_PERMILLE {
             self.current.min(spent_bytes) / 2
         } else if spent_bytes < self.current / 2 || late * 1_000 > requests * CALM_PERMILLE {

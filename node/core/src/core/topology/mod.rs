@@ -259,7 +259,7 @@ impl Reconfigurer {
             return;
         }
         self.step = Step::Reading;
-        let Some(op_id) = self.draw_for_topology(cx) else {
+        let Some(op_id) = self.generate_op_id(cx) else {
             return;
         };
         self.operate_on_topology(op_id, Action::Read { value: true }, cx);
@@ -275,15 +275,15 @@ impl Reconfigurer {
     }
 
     /// Generates the id of an operation on the topology. Without a clock, the first change fails.
-    fn draw_for_topology(&mut self, cx: &mut JobContext<'_, '_>) -> Option<OpId> {
+    fn generate_op_id(&mut self, cx: &mut JobContext<'_, '_>) -> Option<OpId> {
         let wall = cx.now.wall;
-        let drawn = cx.clock.draw(wall);
-        if let Err(error) = &drawn {
+        let stamp = cx.clock.draw(wall);
+        if let Err(error) = &stamp {
             self.step = Step::Idle;
             let outcome = Outcome::because(Status::NotReady, error.to_string());
             self.end_change(outcome, cx);
         }
-        drawn.ok()
+        stamp.ok()
     }
 
     fn operate_on_topology(&mut self, op_id: OpId, action: Action, cx: &mut JobContext<'_, '_>) {
@@ -487,7 +487,7 @@ impl Reconfigurer {
             attributes: Attributes::default(),
             ttl_millis: 0,
         };
-        let Some(op_id) = self.draw_for_topology(cx) else {
+        let Some(op_id) = self.generate_op_id(cx) else {
             return;
         };
         Mark::ProposesTopology.meet();

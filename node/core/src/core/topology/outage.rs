@@ -95,7 +95,7 @@ impl Outage {
             .iter()
             .filter(|it| it.id != me && it.id != node)
         {
-            let id = RequestId::new(cx.dispatch.draw(Owner::Nobody), 0);
+            let id = RequestId::new(cx.dispatch.allocate(Owner::Nobody), 0);
             cx.send(member.id, id, &request);
         }
     }

@@ -103,7 +103,7 @@ impl Reconfigurer {
                 "node {node} does not answer this one: start it, or wait some seconds, and look again at what is lost"
             ));
         }
-        Some(match impose(topology, gone, cx.coordinator.draw_seed()) {
+        Some(match impose(topology, gone, cx.coordinator.next_seed()) {
             Ok(next) => {
                 let epoch = next.epoch;
                 warn!(?gone, %epoch, "members are removed, and data that only they held is lost");

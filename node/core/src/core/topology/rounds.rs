@@ -65,7 +65,7 @@ impl Reconfigurer {
             self.wanted.push_front(change.into());
             self.next_change(cx);
         }
-        self.rely_on_sound_replicas(cx);
+        self.rely_on_healthy_replicas(cx);
     }
 
     fn see_to_drops(&mut self, cx: &mut JobContext<'_, '_>) {
@@ -74,7 +74,7 @@ impl Reconfigurer {
     }
 
     /// Renews damaged replicas, and does without members that are gone, if the rest is healthy.
-    fn rely_on_sound_replicas(&mut self, cx: &mut JobContext<'_, '_>) {
+    fn rely_on_healthy_replicas(&mut self, cx: &mut JobContext<'_, '_>) {
         // Members of version 1 may report their damage only to the keeper whose turn it is.
         if Duration::from_millis(cx.now.wall.0 % TURN.as_millis() as u64) < REPORTED_WITHIN {
             return;
@@ -166,9 +166,9 @@ impl Reconfigurer {
             missing.retain(|holder| cx.peers.takes_writes(holder.node) || !is_old(holder));
             // A damaged one cannot copy, or has lost what it had copied. It begins anew.
             let soundness = &self.soundness;
-            let is_sound = |it: &&Holder| !soundness.is_damaged(it.node, **moving, replicas);
-            copied.retain(is_sound);
-            missing.retain(is_sound);
+            let is_healthy = |it: &&Holder| !soundness.is_damaged(it.node, **moving, replicas);
+            copied.retain(is_healthy);
+            missing.retain(is_healthy);
             // One that has failed since may never come back with its copy, and the old replicas
             // forget theirs.
             copied.retain(|holder| cx.peers.is_working(holder.node));

@@ -132,15 +132,15 @@ impl Soundness {
             return Prospect::Heals;
         };
         let is_enough_without = |absent: &BTreeSet<NodeId>| {
-            let is_sound = |other| {
+            let is_healthy = |other| {
                 other != node
                     && !absent.contains(&other)
                     && !self.is_damaged(other, moving, replicas)
             };
             match moving.assignment {
                 // They have to decide the renewal themselves.
-                Moving::KEEPERS => replicas.has_quorum(is_sound),
-                _ => can_renew(topology, moving, node, is_sound),
+                Moving::KEEPERS => replicas.has_quorum(is_healthy),
+                _ => can_renew(topology, moving, node, is_healthy),
             }
         };
         let holders = replicas.voters().chain(replicas.target());

@@ -2,8 +2,7 @@
 //!
 //! A round is the calls of one kind that an operation or a proposer makes in a row. It ends when
 //! its owner continues, or else with its last call. A call ends with its reply, even if nobody
-//! awaits that any more: the replica that a quorum did without is the one that an operator looks
-//! for.
+//! awaits it: an operator looks for the replica that a quorum did without.
 
 use dunlin_protocol::message::{PeerReplyBody, PeerRequest};
 use dunlin_protocol::{NodeId, Tick, TraceParent};
@@ -95,7 +94,7 @@ impl Tracer {
         };
         // The ids of a busy proposer come round again.
         self.end_call(id, Ending::NO_ANSWER, now);
-        if !self.has_room() {
+        if !self.has_capacity() {
             return self.emptied.extend(round);
         }
         if let Some(round) = round.and_then(|id| self.rounds.get_mut(&id)) {
@@ -141,7 +140,7 @@ impl Tracer {
     ) -> Option<u64> {
         let (first, others) = served.split_first()?;
         let place = self.served.get(first)?.span.place();
-        if !self.has_room() {
+        if !self.has_capacity() {
             return None;
         }
         let span = self.begin(place, (SpanKind::Round, step), now);

@@ -190,10 +190,10 @@ impl Tracer {
     }
 
     /// Returns whether another span may begin. Counts it as dropped if not.
-    fn has_room(&mut self) -> bool {
-        let has_room = self.served.len() + self.calls.len() + self.rounds.len() < MAX_OPEN;
-        self.dropped += u64::from(!has_room);
-        has_room
+    fn has_capacity(&mut self) -> bool {
+        let has_capacity = self.served.len() + self.calls.len() + self.rounds.len() < MAX_OPEN;
+        self.dropped += u64::from(!has_capacity);
+        has_capacity
     }
 
     /// Creates a span in this trace, under this parent. The parent of a first span is 0.
@@ -205,7 +205,7 @@ impl Tracer {
     ) -> Span {
         Span {
             trace,
-            id: self.draw_id(),
+            id: self.generate_id(),
             parent: (parent != 0).then_some(parent),
             kind,
             step,
@@ -226,7 +226,7 @@ impl Tracer {
         });
     }
 
-    fn draw_id(&mut self) -> u64 {
+    fn generate_id(&mut self) -> u64 {
         self.random.draw().max(1)
     }
 }

@@ -76,7 +76,7 @@ impl Tracer {
         parent: Option<TraceParent>,
         topology: &Topology,
     ) {
-        let low = self.draw_id();
+        let low = self.generate_id();
         let is_sampled = match parent {
             Some(parent) => self.samples_child(parent),
             None => self.is_within_ratio(low),
@@ -100,7 +100,7 @@ impl Tracer {
             Some(parent) => (parent.trace_id(), parent.span_id()),
             // Programs read the cluster's own records all the time.
             None if keyspace == KeyspaceId::SYSTEM => return,
-            None => (u128::from(self.draw_id()) << 64 | u128::from(low), 0),
+            None => (u128::from(self.generate_id()) << 64 | u128::from(low), 0),
         };
         if let Some(kind) = RequestKind::of(request, topology) {
             let mut span = self.begin(place, (SpanKind::Request, kind.operation), now);
@@ -135,7 +135,7 @@ impl Tracer {
     fn serve(&mut self, to: ReplyTo, span: Span) {
         // A peer may use an id twice.
         self.answered(to, Ending::NO_ANSWER, span.start);
-        if self.has_room() {
+        if self.has_capacity() {
             let (proposer, round) = (None, None);
             let served = Served {
                 span,

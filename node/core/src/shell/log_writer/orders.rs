@@ -105,7 +105,7 @@ impl Shared {
     }
 
     /// Orders the next batch of the log. For the writer itself, which is awake.
-    pub(super) fn go_on(&self) {
+    pub(super) fn order_next(&self) {
         self.lock().orders.log = true;
         self.ordered_task.notify_one();
     }

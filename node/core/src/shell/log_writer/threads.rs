@@ -89,10 +89,10 @@ pub(super) fn run_maintenance(engine: &Engine, folder: &Path, shared: &Shared) {
         if shared.lock().stop {
             return;
         }
-        let is_at_rest =
+        let is_idle =
             Instant::now() >= rest_at && end == Some(engine.end()) && !engine.wants_compaction();
         end = Some(engine.end());
-        if is_at_rest {
+        if is_idle {
             maintenance.rest(engine);
         }
         while maintenance.step(engine) && !shared.lock().stop {}

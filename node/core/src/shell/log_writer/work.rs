@@ -60,7 +60,7 @@ impl Work {
                     shared.report(|p| p.log = true);
                     // More may be pending by now. The engine wakes the writer only if nothing was
                     // pending before.
-                    shared.go_on();
+                    shared.order_next();
                 }
                 Ok(false) => {}
                 Err(error) => {

@@ -421,7 +421,7 @@ impl Shared {
 
     /// Puts a peer's connection to use, unless the peer must be refused because of its life.
     pub(super) async fn adopt(self: &Rc<Self>, connected: peer::Connected) {
-        let (link, lanes) = connected.into_link(self.table.borrow().draw_number());
+        let (link, lanes) = connected.into_link(self.table.borrow().next_number());
         let link = Rc::new(link);
         // A new life means that the earlier one is over, unless somebody started the node on a copy
         // of its directory.

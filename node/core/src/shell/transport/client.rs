@@ -163,7 +163,7 @@ async fn serve_stream(
 
     let number = {
         let mut table = shared.table.borrow_mut();
-        let number = table.draw_number();
+        let number = table.next_number();
         table.streams.insert(number, Stream::Client(stream.clone()));
         number
     };

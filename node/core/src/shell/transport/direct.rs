@@ -96,7 +96,7 @@ impl Link {
             ended: Notify::new(),
         });
         let mut table = self.shared.table.borrow_mut();
-        let number = table.draw_number();
+        let number = table.next_number();
         table.streams.insert(number, Stream::Client(lane.clone()));
         let (link, replying) = (self.clone(), lane.clone());
         // A task of its own runs after the others that are ready, and finds all their replies.

@@ -183,7 +183,7 @@ struct DelayingSocket {
 /// What a socket does next.
 enum Next {
     Send,
-    AwaitRoom,
+    AwaitSpace,
     Sleep(Option<Instant>),
 }
 
@@ -207,7 +207,7 @@ impl DelayingSocket {
         });
         // After any other error the packets are lost.
         if sent.is_err_and(|error| error.kind() == io::ErrorKind::WouldBlock) {
-            return Next::AwaitRoom;
+            return Next::AwaitSpace;
         }
         line.bytes -= first.remove().contents.len();
         Next::Send
@@ -223,7 +223,7 @@ async fn send_when_due(
     while let Some(next) = socket.upgrade().map(|socket| socket.send_next()) {
         match next {
             Next::Send => tokio::task::coop::consume_budget().await,
-            Next::AwaitRoom => {
+            Next::AwaitSpace => {
                 if let Err(error) = poll_fn(|cx| poller.as_mut().poll_writable(cx)).await {
                     return error!(%error, "the socket cannot send any more");
                 }

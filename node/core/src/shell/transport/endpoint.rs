@@ -55,7 +55,7 @@ pub(super) fn open(
     let ids = ConnectionIds {
         key: blake3::derive_key("dunlin connection ids", &tls.secret),
         life,
-        drawn: 0,
+        generated: 0,
     };
     config.cid_generator(move || Box::new(ids.clone()));
     config.rng_seed(settings.rng_seed);
@@ -265,7 +265,7 @@ impl HmacKey for ResetKey {
 struct ConnectionIds {
     key: [u8; 32],
     life: Life,
-    drawn: u64,
+    generated: u64,
 }
 
 impl ConnectionIds {
@@ -278,8 +278,8 @@ impl ConnectionIdGenerator for ConnectionIds {
         seed[..8].copy_from_slice(&self.life.boot.0.to_le_bytes());
         // An empty directory counts its starts from the beginning.
         seed[8..16].copy_from_slice(&self.life.id.to_le_bytes());
-        seed[16..].copy_from_slice(&self.drawn.to_le_bytes());
-        self.drawn += 1;
+        seed[16..].copy_from_slice(&self.generated.to_le_bytes());
+        self.generated += 1;
         ConnectionId::new(&blake3::keyed_hash(&self.key, &seed).as_bytes()[..Self::LEN])
     }
 

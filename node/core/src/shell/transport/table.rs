@@ -133,7 +133,7 @@ impl Table {
     }
 
     /// Allocates a number for a new stream. Numbers are never reused.
-    pub(super) fn draw_number(&self) -> u64 {
+    pub(super) fn next_number(&self) -> u64 {
         let number = self.next_stream.get();
         self.next_stream.set(number + 1);
         number

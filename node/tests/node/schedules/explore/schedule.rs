@@ -179,7 +179,7 @@ impl World {
             }
             // Two nodes hear each other late from now on.
             180..190 => {
-                let (one, other) = (self.draw_node(), self.draw_node());
+                let (one, other) = (self.pick_node(), self.pick_node());
                 self.slow.insert((one, other));
                 if self.percent(60) {
                     self.slow.insert((other, one));
@@ -286,7 +286,7 @@ impl World {
     }
 
     fn crash(&mut self) {
-        let node = self.draw_node();
+        let node = self.pick_node();
         self.forget_asked(|_, asked| asked == node);
         self.net.restart(node);
         self.disconnect_lost();
@@ -331,7 +331,7 @@ impl World {
             let query = operation(KEY, Action::Outcome, Level::Serial);
             return self.launch(client, entry, Operation { op_id, ..query });
         }
-        let task = self.draw_task(client);
+        let task = self.pick_task(client);
         let invoked = self.moment();
         self.ledger.0.push(Entry {
             task,
@@ -352,13 +352,13 @@ impl World {
     }
 
     /// Returns a digit that no other operation adds.
-    fn draw_digit(&mut self) -> i64 {
+    fn pick_digit(&mut self) -> i64 {
         self.digits += 1;
         1 << (2 * (self.digits - 1))
     }
 
     /// Returns an operation for an idle client.
-    fn draw_task(&mut self, client: usize) -> Task {
+    fn pick_task(&mut self, client: usize) -> Task {
         if let Some(by) = self.clients[client].planned.take() {
             return Task::Add { by, only_at: None };
         }
@@ -366,7 +366,7 @@ impl World {
         if kind < 2 {
             return Task::Read;
         }
-        let by = self.draw_digit();
+        let by = self.pick_digit();
         if kind < 4 {
             return Task::Add { by, only_at: None };
         }
@@ -380,7 +380,7 @@ impl World {
         let coming = if self.percent(30) {
             0
         } else {
-            self.draw_digit()
+            self.pick_digit()
         };
         self.clients[client].planned = Some(coming).filter(|coming| *coming > 0);
         let only_at = Some(newest | coming);

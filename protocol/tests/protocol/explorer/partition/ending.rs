@@ -68,7 +68,7 @@ impl World {
             }
             self.all_catch_up(false);
         }
-        let is_level = |node: usize| self.nodes[node].complete() > Some(began);
+        let is_in_sync = |node: usize| self.nodes[node].complete() > Some(began);
         let is_equal = |key: usize| {
             // A key that was dropped in part has no value anywhere.
             let shown = |node: usize| {
@@ -79,7 +79,7 @@ impl World {
             };
             members.iter().map(shown).min() == members.iter().map(shown).max()
         };
-        let holds = members.iter().all(is_level) && (0..KEYS).all(is_equal);
+        let holds = members.iter().all(is_in_sync) && (0..KEYS).all(is_equal);
         self.history.require(holds, Violation::Unequal);
     }
 

@@ -17,7 +17,7 @@ use super::world::{Case, Message, Reply, Request, Task, Work, World};
 use super::{Rule, Violation};
 
 /// How long an operation tries, by the ticks that its timeouts let pass.
-const PATIENCE: Tick = Tick(2_000_000_000);
+const DEADLINE: Tick = Tick(2_000_000_000);
 
 /// What an operation does.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -92,7 +92,7 @@ impl World {
             replicas: placement.replicas,
             alive: placement.quorums.all(),
             level,
-            deadline: PATIENCE,
+            deadline: DEADLINE,
         };
         // The ids of writes follow the true time, so a later write has a later stamp.
         let time = does.mutation().map_or(self.wall(task), |_| began);
@@ -222,7 +222,7 @@ impl World {
             Machine::Read(read) => read.poll_timeout(),
             Machine::Propose(proposer) => proposer.poll_timeout(),
         };
-        let Some(tick) = at.filter(|at| *at < PATIENCE) else {
+        let Some(tick) = at.filter(|at| *at < DEADLINE) else {
             return;
         };
         it.tick = tick;

@@ -57,7 +57,7 @@ pub(super) fn run_in_regions(
     schedule.slow /= 3;
     schedule.changes = 3 * schedule.changes.max(4);
     schedule.serial = if is_off { 0 } else { schedule.serial.max(5) };
-    let first = schedule.draw_replicas(ReplicaSet::EMPTY, is_off);
+    let first = schedule.pick_replicas(ReplicaSet::EMPTY, is_off);
     schedule.run(World::in_regions(first, broken, is_traced), 2 * STEPS)
 }
 
@@ -289,7 +289,7 @@ impl Schedule {
     }
 
     /// Picks replicas and their roles. Each region may keep those that it has in `present`.
-    fn draw_replicas(&mut self, present: ReplicaSet, is_off: bool) -> (ReplicaSet, Serial) {
+    fn pick_replicas(&mut self, present: ReplicaSet, is_off: bool) -> (ReplicaSet, Serial) {
         let mut nodes = ReplicaSet::EMPTY;
         for region in 0..REGIONS {
             if !present.is_empty() && self.rng.chance(55) {
@@ -305,7 +305,7 @@ impl Schedule {
         }
         let regions: Vec<usize> = nodes.iter().map(region_of).collect();
         let serial = match regions[..] {
-            [] => return self.draw_replicas(present, is_off),
+            [] => return self.pick_replicas(present, is_off),
             _ if is_off => Serial::Off,
             _ if self.rng.chance(if self.has_losses { 70 } else { 30 }) => Serial::Global,
             _ => Serial::Home(self.rng.pick(&regions)),
@@ -335,7 +335,7 @@ impl Schedule {
             // It has lost its data. The others of its region have all that the region confirmed.
             world.make_move(|replicas, epoch| replicas.renew(epoch, &[NodeId(node as u64)]));
         } else {
-            let (nodes, serial) = self.draw_replicas(placement.old, placement.is_off);
+            let (nodes, serial) = self.pick_replicas(placement.old, placement.is_off);
             world.retarget(nodes, serial);
         }
         // Gossip reaches most nodes soon.

@@ -114,7 +114,7 @@ impl Callers {
             } else {
                 let count = random.weighted(&[(3, 1), (1, 2), (1, 3)]);
                 let commands = Vec::from_iter(
-                    (0..count).map(|_| (self.draw_key(&mut random), draw(&mut random))),
+                    (0..count).map(|_| (self.pick_key(&mut random), pick_command(&mut random))),
                 );
                 self.send(&mut caller, &commands).await;
             }
@@ -124,7 +124,7 @@ impl Callers {
         }
     }
 
-    fn draw_key(&self, random: &mut Random) -> usize {
+    fn pick_key(&self, random: &mut Random) -> usize {
         let mut keys = self.keys.borrow_mut();
         if keys[keys.len() - 2].len() >= COMMANDS_PER_KEY {
             keys.push(Vec::new());
@@ -133,7 +133,7 @@ impl Callers {
     }
 
     async fn swap(&self, caller: &mut Caller, random: &mut Random) {
-        let key = self.draw_key(random);
+        let key = self.pick_key(random);
         let watched = exchange(caller, &format!("WATCH {}", self.name_of(key))).await;
         let seen = match &*self.send(caller, &[(key, Command::Get)]).await[0] {
             "nil" => Some(Value::Missing),
@@ -141,7 +141,7 @@ impl Callers {
         };
         match seen.filter(|_| watched == ["+OK"]) {
             Some(seen) => {
-                self.send(caller, &[(key, Command::Swap(seen, draw_number(random)))])
+                self.send(caller, &[(key, Command::Swap(seen, pick_number(random)))])
                     .await
             }
             None => exchange(caller, "UNWATCH").await,
@@ -238,12 +238,12 @@ async fn exchange(caller: &mut Caller, lines: &str) -> Vec<String> {
         .expect("no fault of the cluster closes a Redis connection")
 }
 
-fn draw_number(random: &mut Random) -> i64 {
+fn pick_number(random: &mut Random) -> i64 {
     random.between(1, 1_000_000) as i64
 }
 
-fn draw(random: &mut Random) -> Command {
-    let number = draw_number(random);
+fn pick_command(random: &mut Random) -> Command {
+    let number = pick_number(random);
     random.weighted(&[
         (4, Command::Get),
         (1, Command::Set(number)),

@@ -184,7 +184,7 @@ impl Engine {
     /// The number of tables at which level 0 is merged. Larger batches cost reads a few more Bloom
     /// filters, and save rewrites in the next two levels.
     pub(crate) fn level0_trigger(&self, levels: &Levels) -> usize {
-        if self.has_much_data(levels) && !self.log.is_at_rest() {
+        if self.has_much_data(levels) && !self.log.is_idle() {
             2 * COMPACT_AT
         } else {
             COMPACT_AT
@@ -245,7 +245,7 @@ impl Engine {
             return (level == 0).then_some(0);
         }
         let markers = levels.tables().map(|table| table.meta().markers).sum();
-        if self.are_worth_dropping(markers, levels) && self.log.is_at_rest() {
+        if self.are_worth_dropping(markers, levels) && self.log.is_idle() {
             let has_markers = |level: &usize| levels.level(*level).iter().any(has_markers);
             if let Some(level) = (0..MAX_LEVELS - 1).find(has_markers) {
                 return Some(level);
@@ -259,7 +259,7 @@ impl Engine {
         let flushed = self.counters.flushed_bytes.load(Ordering::Relaxed);
         let since = flushed.saturating_sub(self.backlog.flushed_when_tidy.load(Ordering::Relaxed));
         let expired = self.backlog.expired_in_tables.load(Ordering::Relaxed);
-        let part = match self.log.is_at_rest() {
+        let part = match self.log.is_idle() {
             // Deletes and stubs have only the reserve. It holds far less than any of these shares.
             _ if self.is_disk_full() => u64::MAX,
             _ if expired > levels.total_bytes() / EXPIRED_PART => u64::MAX,

@@ -93,11 +93,7 @@ impl Engine {
     /// limit for writes, and small enough to be collected before the disk fills.
     fn garbage_budget(&self, live: u64) -> u64 {
         let was_full = (self.backlog.was_full).fetch_or(self.is_disk_full(), Ordering::Relaxed);
-        if !self.options.lazy_collection
-            || was_full
-            || self.log.is_at_rest()
-            || self.is_disk_short()
-        {
+        if !self.options.lazy_collection || was_full || self.log.is_idle() || self.is_disk_short() {
             return 0;
         }
         let small = live / 10 * 7;

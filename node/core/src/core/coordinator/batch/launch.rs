@@ -52,7 +52,7 @@ impl Coordinator {
             Ok(flight) => flight,
             Err(refused) => return reply::send(caller, refused, cx),
         };
-        let number = cx.dispatch.draw(Owner::Batch);
+        let number = cx.dispatch.allocate(Owner::Batch);
         self.commits.send_all(cx);
         self.in_flight_bytes += flight.bytes;
         if !(flight.is_write && flight.check_own(number, &[], cx)) {
@@ -237,7 +237,7 @@ impl Plan {
         let (mut first, timeout) = if is_write {
             let timeout = cx
                 .peers
-                .write_patience(list)
+                .write_timeout(list)
                 .min(deadline.since(cx.now.tick) / 4);
             (list.quorums.all().iter().collect(), timeout)
         } else {

@@ -157,7 +157,7 @@ impl Coordinator {
         }
         request.limit = request.limit.clamp(1, PAGE_ENTRIES);
         let timeout = Duration::from_millis(u64::from(request.timeout_millis)).min(LONGEST_TIMEOUT);
-        let number = cx.dispatch.draw(Owner::Scan);
+        let number = cx.dispatch.allocate(Owner::Scan);
         let flight = ScanFlight {
             caller,
             op_id,

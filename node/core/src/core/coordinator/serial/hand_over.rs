@@ -54,7 +54,7 @@ impl Coordinator {
         let travel = (2 * cx.peers.round_trip(to)).min(left / 4);
         // Enough time must be left for another node.
         let list = &flight.requests.list;
-        let mut max_silence = cx.peers.proposer_patience(list, to).min(left / 4);
+        let mut max_silence = cx.peers.proposer_timeout(list, to).min(left / 4);
         // A far node is called at once, or finding it dead would take two waits.
         let is_pinged = !cx.placement.share_region(to, self.me);
         if is_pinged {
@@ -129,7 +129,10 @@ impl Coordinator {
             Err(refused) => return self.deliver(requester, refused, cx),
         };
         flight.serial.is_from_region = cx.placement.share_region(from, self.me);
-        let (number, tried) = (cx.dispatch.draw(Owner::Operation), flight.operation.tried);
+        let (number, tried) = (
+            cx.dispatch.allocate(Owner::Operation),
+            flight.operation.tried,
+        );
         self.register(number, flight);
         self.start_serial(number, tried, cx);
     }
@@ -231,7 +234,7 @@ impl Coordinator {
                 }
             }
             // An operation in a hurry has not waited long enough to tell that a near node fails.
-            if cx.now.tick.since(handed.since) >= cx.peers.proposer_patience(list, node) {
+            if cx.now.tick.since(handed.since) >= cx.peers.proposer_timeout(list, node) {
                 cx.peers.suspect(node);
             }
             return self.take_over(number, cx);

@@ -102,9 +102,9 @@ impl Coordinator {
             inline_value_bytes: self.config.inline_value_bytes,
             ..Config::default()
         };
-        let seed = self.draw_seed();
+        let seed = self.next_seed();
         let proposer = Proposer::new(config, requests.list.quorums, seed);
-        let key = cx.dispatch.draw(Owner::Proposer);
+        let key = cx.dispatch.allocate(Owner::Proposer);
         self.serial.insert(key, SerialKey::new(proposer, requests));
         key
     }
@@ -124,7 +124,7 @@ impl Coordinator {
         if !serial.requests.need_name(round) {
             return serial.name(number);
         }
-        let name = cx.dispatch.draw(Owner::Proposer);
+        let name = cx.dispatch.allocate(Owner::Proposer);
         self.serial.rename(number, name);
         name
     }

@@ -232,7 +232,7 @@ impl Node {
         let poll = &self.feed.polls[&id];
         let (stale, reset) = (self.stale(poll, &progress), self.unknown(poll, &progress));
         if !stale.is_empty() {
-            self.machines.jobs.catch_up.hurry();
+            self.machines.jobs.catch_up.expedite();
         }
         declined(&progress.refused, &stale, &reset)?;
         let changed = self.changed(poll);

@@ -27,7 +27,7 @@ const RETRY_SPACING: Duration = Duration::from_millis(5);
 /// How often a key is tried again before its list continues without it.
 const MOST_RETRIES: u32 = 10;
 /// How soon to look again whether other jobs have released budget.
-const ROOM_POLL: Duration = Duration::from_millis(20);
+const BUDGET_POLL: Duration = Duration::from_millis(20);
 /// How many keys of a page one thread looks up. Waking a thread for each would cost more than
 /// installing it, and one thread for all would wait for a slow disk key after key.
 const FOUND_TOGETHER: usize = 32;
@@ -183,7 +183,7 @@ impl CatchUp {
                 return self.wake_at(at, cx);
             }
             if !cx.throttle.hold(open.head.value_len.into()) {
-                return self.wake_at(now + ROOM_POLL, cx);
+                return self.wake_at(now + BUDGET_POLL, cx);
             }
             cx.throttle.pass(Lane::CatchUp, now);
             self.fetches.pop_first();
@@ -270,10 +270,10 @@ impl CatchUp {
         let Some(open) = list.and_then(|it| it.open.get_mut(&key)) else {
             return;
         };
-        let makes_room = open.head.tombstone && !own.record.head.tombstone;
+        let frees_space = open.head.tombstone && !own.record.head.tombstone;
         if covers(own, open.ballot, &open.head) {
             self.close(number, &key, cx);
-        } else if !makes_room && cx.replica.engine().is_disk_full() {
+        } else if !frees_space && cx.replica.engine().is_disk_full() {
             // Even a tombstone would use up the reserve that deletions need.
             self.skip(number, &key, cx);
         } else if !open.is_unsettled {

@@ -205,7 +205,7 @@ impl CatchUp {
     /// Takes the next list that may begin. Each reason has places of its own, so that neither keeps
     /// the others waiting.
     fn next_waiting(&mut self, cx: &Context<'_>) -> Option<(Reason, Unit, NodeId)> {
-        let has_room = |reason: Reason, peer: NodeId| {
+        let has_capacity = |reason: Reason, peer: NodeId| {
             let is_far = cx.is_remote(peer);
             let running = self.lists.values().filter(|list| list.reason == reason);
             let most = match reason {
@@ -218,7 +218,7 @@ impl CatchUp {
         let (reason, queue) = self.waiting.iter_mut().find(|(reason, queue)| {
             queue
                 .front()
-                .is_some_and(|(_, peer)| has_room(**reason, *peer))
+                .is_some_and(|(_, peer)| has_capacity(**reason, *peer))
         })?;
         let (unit, peer) = queue.pop_front()?;
         self.listed.remove(&(*reason, unit, peer));
@@ -279,7 +279,7 @@ impl CatchUp {
                 open: BTreeMap::new(),
                 has_failed: false,
             };
-            let number = cx.dispatch.draw(Owner::Job(JobKind::CatchUp));
+            let number = cx.dispatch.allocate(Owner::Job(JobKind::CatchUp));
             self.lists.insert(number, list);
             if cx.has_version(Version::GROUPS) {
                 self.ask_keyspaces(number, cx);

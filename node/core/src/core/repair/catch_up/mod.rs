@@ -64,7 +64,7 @@ pub(crate) struct CatchUp {
     /// The seconds that have passed.
     seconds: usize,
     /// Whether somebody waits for the watermarks, so that no round is skipped when idle.
-    is_hurried: bool,
+    is_urgent: bool,
     /// The hour in which checks were last begun.
     checked_hour: Option<u64>,
     /// The lists that wait, in their order and as a set.
@@ -134,7 +134,7 @@ impl Default for CatchUp {
             rounds: BTreeMap::new(),
             connected_at: BTreeMap::new(),
             seconds: 0,
-            is_hurried: false,
+            is_urgent: false,
             checked_hour: None,
             waiting: BTreeMap::new(),
             listed: BTreeSet::new(),
@@ -210,7 +210,7 @@ impl CatchUp {
             self.queue(Grant::Own(Unsettled::new(unsettled), upto), cx);
             self.raise_watermarks(cx);
             self.begin_rounds(cx);
-            self.is_hurried = false;
+            self.is_urgent = false;
         }
         let long_ago = cx.now.tick.0.saturating_sub(STORE_EVERY.as_nanos() as u64);
         cx.replica.cuts.forget_withheld(Tick(long_ago));
@@ -251,8 +251,8 @@ impl CatchUp {
     }
 
     /// Notes that somebody has asked for the watermarks.
-    pub(crate) fn hurry(&mut self) {
-        self.is_hurried = true;
+    pub(crate) fn expedite(&mut self) {
+        self.is_urgent = true;
     }
 
     fn begin_rounds(&mut self, cx: &mut Context<'_>) {

@@ -163,24 +163,24 @@ impl CatchUp {
     /// Passes waiting records to the replica as far as there is capacity, the oldest first.
     pub(super) fn open_backlogs(&mut self, cx: &mut Context<'_>) {
         let working = self.lists.values().filter(|it| !it.is_paused());
-        let mut room = MAX_OPEN_KEYS.saturating_sub(working.map(List::open_keys).sum());
+        let mut capacity = MAX_OPEN_KEYS.saturating_sub(working.map(List::open_keys).sum());
         let is_due = |it: &List| it.backlog.waiting() > 0 && it.retry_at <= cx.now.tick;
         let due = self.lists.iter().filter(|(_, it)| is_due(it));
         let mut due = Vec::from_iter(due.map(|(number, it)| (it.backlog.deadline, *number)));
         due.sort_unstable();
         for (_, number) in due {
-            room = room.saturating_sub(self.open_backlog(number, room, cx));
+            capacity = capacity.saturating_sub(self.open_backlog(number, capacity, cx));
         }
     }
 
-    /// Opens up to `room` keys of a list, and returns their number.
-    fn open_backlog(&mut self, number: u64, room: usize, cx: &mut Context<'_>) -> usize {
+    /// Opens up to `capacity` keys of a list, and returns their number.
+    fn open_backlog(&mut self, number: u64, capacity: usize, cx: &mut Context<'_>) -> usize {
         let recent_from = self.recent_from(number, cx);
         let Some(list) = self.lists.get_mut(&number) else {
             return 0;
         };
-        let room = room.min(MAX_OPEN_KEYS.saturating_sub(list.open_keys()));
-        let (deadline, mut left) = (list.backlog.deadline, room);
+        let capacity = capacity.min(MAX_OPEN_KEYS.saturating_sub(list.open_keys()));
+        let (deadline, mut left) = (list.backlog.deadline, capacity);
         let backlog = &mut list.backlog;
         while let Some((unit, page, paid)) = backlog.blocks.pop_front_if(|_| left > 0) {
             left = left.saturating_sub(weight(&page));
@@ -209,7 +209,7 @@ impl CatchUp {
         for (key, ballot, head) in heads {
             self.look(number, key, ballot, head, cx);
         }
-        room - left
+        capacity - left
     }
 
     /// Takes the replica's report on a page of blocks.

@@ -15,7 +15,7 @@ use crate::core::job::JobContext;
 use crate::core::replica::{Groups, MAX_SPANS};
 
 /// The time between two rounds while neither node writes anything.
-const ROUND_AT_REST: Duration = Duration::from_millis(2_500);
+const IDLE_ROUND: Duration = Duration::from_millis(2_500);
 /// The writes of a second have reached both replicas this long after its end.
 const IN_FLIGHT: Duration = Duration::from_millis(500);
 /// A cut is compared at this age at the latest, whatever the clocks say.
@@ -40,7 +40,7 @@ pub(super) struct Rounds {
     /// The epoch of the last round. A healthy peer may refuse the first round of an epoch.
     epoch: Option<Epoch>,
     /// Whether all roots were equal in the last round.
-    was_level: bool,
+    was_in_sync: bool,
     /// Whether that round compared the roots of its own cut, and so covered the peer up to then.
     was_present: bool,
 }
@@ -90,12 +90,12 @@ impl Rounds {
     }
 
     /// Whether the replicas were in sync, and have written nothing since.
-    fn is_at_rest(&self, end: Position) -> bool {
+    fn is_idle(&self, end: Position) -> bool {
         let mut positions = self.cuts.iter().rev().map(|it| it.cut.position);
         let is_still = positions
             .next()
             .is_some_and(|it| Some(it) == positions.next());
-        self.was_level && is_still && self.last.is_some_and(|(_, last)| last == end)
+        self.was_in_sync && is_still && self.last.is_some_and(|(_, last)| last == end)
     }
 }
 
@@ -108,9 +108,9 @@ impl CatchUp {
             return;
         }
         let rounds = self.rounds.entry(peer).or_default();
-        let is_at_rest = rounds.is_at_rest(end);
-        let may_wait = is_at_rest && rounds.was_present && !self.is_hurried;
-        let is_early = |(at, _): (Tick, _)| may_wait && now.tick.since(at) < ROUND_AT_REST;
+        let is_idle = rounds.is_idle(end);
+        let may_wait = is_idle && rounds.was_present && !self.is_urgent;
+        let is_early = |(at, _): (Tick, _)| may_wait && now.tick.since(at) < IDLE_ROUND;
         if rounds.is_running || rounds.last.is_some_and(is_early) {
             return;
         }
@@ -122,7 +122,7 @@ impl CatchUp {
         };
         let ripe = rounds.cuts.iter().rev().find(is_ripe);
         let comparison = Comparison {
-            cut: ripe.filter(|_| !is_at_rest).cloned(),
+            cut: ripe.filter(|_| !is_idle).cloned(),
             epoch: cx.placement.epoch(),
             spans: vec![(0, units.len() as u32)],
             rest: Vec::new(),
@@ -170,7 +170,7 @@ impl CatchUp {
     ) {
         let rounds = self.rounds.entry(peer).or_default();
         if !asked.spans.is_empty() {
-            (rounds.is_running, rounds.was_level) = (false, false);
+            (rounds.is_running, rounds.was_in_sync) = (false, false);
             let counts = rounds.epoch.replace(asked.epoch) == Some(asked.epoch);
             rounds.failures = match roots {
                 Some(_) => 0,
@@ -209,7 +209,7 @@ impl CatchUp {
         let cut = asked.cut.unwrap_or(new);
         let placement = cx.placement;
         let units = cx.replica.shared_leads(peer, placement);
-        let (mut covers, mut spans, mut is_level) = (Vec::new(), Vec::new(), asked.is_first);
+        let (mut covers, mut spans, mut is_in_sync) = (Vec::new(), Vec::new(), asked.is_first);
         for ((first, behind), theirs) in asked.spans.into_iter().zip(roots.digests) {
             let span = &units[first as usize..behind as usize];
             let own = cx.replica.digest(span, cut.second, cx.placement);
@@ -225,7 +225,7 @@ impl CatchUp {
                 }
                 continue;
             }
-            is_level = false;
+            is_in_sync = false;
             if let [unit] = span
                 && let Some(cursor) = self.cursors.get_mut(*unit, peer, cut.epoch)
             {
@@ -251,7 +251,7 @@ impl CatchUp {
         }
         let turn = self.seconds / self.period();
         let rounds = self.rounds.entry(peer).or_default();
-        rounds.was_level = is_level;
+        rounds.was_in_sync = is_in_sync;
         if !spans.is_empty() {
             // Each round begins with other spans, in case it does not get to all of them.
             let first = turn * MAX_SPANS % spans.len();

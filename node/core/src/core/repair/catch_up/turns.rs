@@ -92,7 +92,7 @@ impl CatchUp {
             cursor.wait = Some(wait);
         }
         // Idle rounds are too rare to show what the neighbours do.
-        self.is_hurried |= waits;
+        self.is_urgent |= waits;
         if waits { Turn::Later } else { Turn::Now }
     }
 }

@@ -88,7 +88,7 @@ impl Transfers {
         let is_grouped = cx.has_version(Version::GROUPS);
         let keyspaces = keyspaces_of(&topology, first.assignment);
         let mut search = Search {
-            number: cx.dispatch.draw(OWNER),
+            number: cx.dispatch.allocate(OWNER),
             partitions,
             insists: is_grouped && keyspaces.len() > MOST_COPIED_BLINDLY,
             keyspaces,

@@ -187,7 +187,7 @@ impl Transfers {
     }
 
     /// Whether one more copy may be at work.
-    fn has_room(&self) -> bool {
+    fn has_capacity(&self) -> bool {
         self.running.len() - self.failed.len() < MAX_COPIES
     }
 
@@ -359,7 +359,7 @@ impl Transfers {
     /// Begins the next copies, if there is capacity.
     fn begin_copies(&mut self, cx: &mut JobContext<'_, '_>) {
         self.note_settled(cx);
-        while self.has_room()
+        while self.has_capacity()
             && let Some((moving, mut keyspaces)) = self.waiting.pop_first()
         {
             // Some may have been dropped since, or have another assignment.
@@ -374,7 +374,7 @@ impl Transfers {
             let old = list
                 .quorums
                 .of_old(cx.placement.topology().is_serial_off(keyspaces[0]));
-            let number = cx.dispatch.draw(OWNER);
+            let number = cx.dispatch.allocate(OWNER);
             let mut flight = Transfer {
                 copy: PartitionCopy::new(old, None),
                 moving,

@@ -217,7 +217,7 @@ impl Transfers {
             timeout: REPLY_TIMEOUT,
             route: Route::Settle,
         };
-        let id = RequestId::new(cx.dispatch.draw(OWNER), 0);
+        let id = RequestId::new(cx.dispatch.allocate(OWNER), 0);
         self.settling.insert(id, (number, key));
         cx.start(id, operation);
     }
@@ -430,7 +430,7 @@ impl Transfers {
     /// Handles the timer of a copy: resumes what is paused, or does without the replicas that do
     /// not answer.
     pub(super) fn copy_timeout(&mut self, number: u64, cx: &mut JobContext<'_, '_>) {
-        if self.failed.contains(&number) && !self.has_room() {
+        if self.failed.contains(&number) && !self.has_capacity() {
             return self.set_copy_timer(number, cx.now.tick + PAUSE, cx);
         }
         let Some(flight) = self.running.get_mut(&number) else {

@@ -68,7 +68,7 @@ impl ClusterCa {
     /// Creates a CA that is valid for `days`.
     pub fn create_for(days: u32) -> Result<Self, TlsError> {
         let key = KeyPair::generate()?;
-        let mut params = authority_params(&name_of(&key), BETWEEN)?;
+        let mut params = ca_params(&name_of(&key), BETWEEN)?;
         set_validity(&mut params, system_time() + DAY * days);
         Self::load(&params.self_signed(&key)?.pem(), &key.serialize_pem())
     }
@@ -77,10 +77,10 @@ impl ClusterCa {
     /// clients, but no other CA.
     pub fn delegate(&self) -> Result<Self, TlsError> {
         let key = KeyPair::generate()?;
-        let mut params = authority_params(&name_of(&key), 0)?;
+        let mut params = ca_params(&name_of(&key), 0)?;
         params.use_authority_key_identifier_extension = true;
         set_validity(&mut params, self.expiry.at());
-        let issuer = Issuer::new(authority_params(&self.name, BETWEEN)?, &self.key);
+        let issuer = Issuer::new(ca_params(&self.name, BETWEEN)?, &self.key);
         let cert = params.signed_by(&key, &issuer)?;
         Self::load_delegate(&cert.pem(), &key.serialize_pem())
     }
@@ -100,7 +100,7 @@ impl ClusterCa {
         let given = roots(cert_pem)?;
         let mut known = None;
         for name in [name_of(&key), NAME.to_owned()] {
-            let ours = roots(&authority_params(&name, 0)?.self_signed(&key)?.pem())?;
+            let ours = roots(&ca_params(&name, 0)?.self_signed(&key)?.pem())?;
             let (given, ours) = (&given.roots[0], &ours.roots[0]);
             if given.subject_public_key_info != ours.subject_public_key_info {
                 return Err(TlsError::CaKey);
@@ -316,7 +316,7 @@ impl ClusterCa {
             let earliest = fields::of_first(&self.cert_pem)?.begin;
             params.not_before = params.not_before.min(earliest);
         }
-        let issuer = Issuer::new(authority_params(&self.name, 0)?, &self.key);
+        let issuer = Issuer::new(ca_params(&self.name, 0)?, &self.key);
         let mut chain = params.signed_by(key, &issuer)?.pem();
         if self.is_delegate {
             chain.push_str(&self.cert_pem);
@@ -347,7 +347,7 @@ fn name_of(key: &KeyPair) -> String {
 
 /// What the certificate of the CA with this name says, apart from its validity. `between` is the
 /// number of CAs that may stand between this one and the certificates of others.
-fn authority_params(name: &str, between: u8) -> Result<CertificateParams, TlsError> {
+fn ca_params(name: &str, between: u8) -> Result<CertificateParams, TlsError> {
     let mut params = CertificateParams::new(Vec::new())?;
     params.distinguished_name.push(DnType::CommonName, name);
     params.is_ca = IsCa::Ca(BasicConstraints::Constrained(between));

@@ -30,7 +30,7 @@ impl World {
         (0..self.net.nodes.len()).filter(is_there).collect()
     }
 
-    pub(super) fn draw_node(&mut self) -> usize {
+    pub(super) fn pick_node(&mut self) -> usize {
         let nodes = self.nodes();
         nodes[self.below(nodes.len())]
     }
@@ -78,17 +78,17 @@ impl World {
     }
 
     /// Whether nothing moves, and every replica is healthy.
-    fn is_sound(&self) -> bool {
+    fn is_healthy(&self) -> bool {
         let (topology, members) = (self.newest(), self.members.as_ref());
         let partitions = topology.assignments.iter().flat_map(|a| &a.partitions);
-        let is_sound = |replicas: &Replicas| {
+        let is_healthy = |replicas: &Replicas| {
             let lost = |node: NodeId| {
                 members.is_some_and(|members| members.lost.contains(&(node.0 as usize - 1)))
             };
             replicas.new.is_none() && !replicas.nodes().any(lost)
         };
         let engines = self.nodes().into_iter().map(|node| &self.net.engines[node]);
-        partitions.chain([&topology.keepers]).all(is_sound)
+        partitions.chain([&topology.keepers]).all(is_healthy)
             && engines
                 .into_iter()
                 .all(|e| e.suspect_partitions().is_empty())
@@ -101,12 +101,12 @@ impl World {
         let has_copies = partitions
             .into_iter()
             .all(|replicas| replicas.old.len() > 1);
-        self.is_sound() && has_copies && topology.keepers.old.len() > 2
+        self.is_healthy() && has_copies && topology.keepers.old.len() > 2
     }
 
     /// Changes the members, or damages a replica.
     pub(super) fn change(&mut self) {
-        let asked = self.draw_node();
+        let asked = self.pick_node();
         let new = self.net.nodes.len();
         if let Some(gone) = self.members.as_ref().and_then(|members| members.joining) {
             let is_asked = self.members.as_ref().is_some_and(|m| m.asked.is_some());
@@ -182,7 +182,7 @@ impl World {
         let is_settled = |world: &Self| {
             let (nodes, epoch) = (world.nodes(), world.newest().epoch);
             let knows = |node: &usize| world.net.nodes[*node].placement().epoch() == epoch;
-            world.is_sound() && nodes.iter().all(knows)
+            world.is_healthy() && nodes.iter().all(knows)
         };
         for _ in 0..1_200 {
             if is_settled(self) {

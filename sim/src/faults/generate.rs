@@ -1,4 +1,4 @@
-//! `Drawing`: generates the faults of a seed.
+//! `Generator`: generates the faults of a seed.
 
 use std::ops::Range;
 use std::time::Duration;
@@ -30,7 +30,7 @@ impl Pace {
 
 /// What the faults of a seed depend on.
 #[derive(Clone, Debug)]
-pub(crate) struct Drawing {
+pub(crate) struct Generator {
     pub(crate) nodes: usize,
     /// Number of clients that faults may concern.
     pub(crate) clients: usize,
@@ -39,10 +39,10 @@ pub(crate) struct Drawing {
 }
 
 /// A kind of fault that can be generated. Each generator returns one or several faults.
-type Draw = fn(&Drawing, &mut Random) -> Vec<Fault>;
+type Generate = fn(&Generator, &mut Random) -> Vec<Fault>;
 
 /// The kinds, each with its weight.
-const DRAWS: [(u64, Draw); 12] = [
+const GENERATORS: [(u64, Generate); 12] = [
     (4, partition),
     (2, one_way),
     (2, noise),
@@ -61,12 +61,12 @@ const DRAWS: [(u64, Draw); 12] = [
 const FEWEST: u64 = 9;
 const MOST: u64 = 14;
 
-impl Drawing {
+impl Generator {
     /// Generates faults, ordered by their start.
-    pub(crate) fn draw(&self, random: &mut Random) -> Vec<Fault> {
+    pub(crate) fn generate(&self, random: &mut Random) -> Vec<Fault> {
         let count = random.between(FEWEST, MOST);
         // Some seeds prefer one kind of fault, so that it occurs often and overlaps with itself.
-        let favourite = random.chance(0.4).then(|| random.index(DRAWS.len()));
+        let favourite = random.chance(0.4).then(|| random.index(GENERATORS.len()));
         let mut faults = Vec::new();
         let mut begins = self.pace.start();
         for number in 0..count {
@@ -78,11 +78,11 @@ impl Drawing {
                 }
                 Pace::Gap(gap) => begins += random.exponential(*gap),
             }
-            let draw = match favourite.filter(|_| random.chance(0.6)) {
-                Some(favourite) => DRAWS[favourite].1,
-                None => random.weighted(&DRAWS),
+            let generate = match favourite.filter(|_| random.chance(0.6)) {
+                Some(favourite) => GENERATORS[favourite].1,
+                None => random.weighted(&GENERATORS),
             };
-            faults.extend(draw(self, random).into_iter().map(|fault| {
+            faults.extend(generate(self, random).into_iter().map(|fault| {
                 let at = begins + fault.begins;
                 fault.at(at)
             }));
@@ -163,30 +163,30 @@ fn one(kind: Kind, length: Duration) -> Vec<Fault> {
 
 const SHORT: Duration = Duration::from_millis(2_500);
 
-fn partition(drawing: &Drawing, random: &mut Random) -> Vec<Fault> {
+fn partition(generator: &Generator, random: &mut Random) -> Vec<Fault> {
     let kind = Kind::Partition {
-        one: drawing.side(random),
+        one: generator.side(random),
     };
     one(kind, partition_length(random))
 }
 
-fn one_way(drawing: &Drawing, random: &mut Random) -> Vec<Fault> {
+fn one_way(generator: &Generator, random: &mut Random) -> Vec<Fault> {
     let kind = Kind::OneWay {
-        from: drawing.side(random),
+        from: generator.side(random),
     };
     one(kind, partition_length(random))
 }
 
 /// Breaks all connections of one site, which takes longer than their idle timeout.
-fn cut_off(drawing: &Drawing, random: &mut Random) -> Vec<Fault> {
-    let site = match random.index(drawing.nodes + drawing.clients) {
-        node if node < drawing.nodes => Site::Node(node + 1),
-        client => Site::Client(client - drawing.nodes + 1),
+fn cut_off(generator: &Generator, random: &mut Random) -> Vec<Fault> {
+    let site = match random.index(generator.nodes + generator.clients) {
+        node if node < generator.nodes => Site::Node(node + 1),
+        client => Site::Client(client - generator.nodes + 1),
     };
     one(Kind::Partition { one: vec![site] }, Duration::from_secs(5))
 }
 
-fn noise(_: &Drawing, random: &mut Random) -> Vec<Fault> {
+fn noise(_: &Generator, random: &mut Random) -> Vec<Fault> {
     let noise = Noise {
         loss: 0.02 + 0.25 * random.fraction(),
         ..Noise::default()
@@ -194,16 +194,18 @@ fn noise(_: &Drawing, random: &mut Random) -> Vec<Fault> {
     one(Kind::Noise { noise }, around(SHORT, random))
 }
 
-fn slow_network(drawing: &Drawing, random: &mut Random) -> Vec<Fault> {
-    let site = random.chance(0.6).then(|| Site::Node(drawing.node(random)));
+fn slow_network(generator: &Generator, random: &mut Random) -> Vec<Fault> {
+    let site = random
+        .chance(0.6)
+        .then(|| Site::Node(generator.node(random)));
     let by = random.millis(5, 250);
     one(Kind::SlowNetwork { site, by }, around(SHORT, random))
 }
 
 /// One node crashes, or several ones after each other, or all lose power at once.
-fn crashes(drawing: &Drawing, random: &mut Random) -> Vec<Fault> {
-    let many = random.weighted(&[(5, 1), (3, 2), (2, 3), (3, drawing.nodes)]);
-    let mut nodes: Vec<usize> = (1..=drawing.nodes).collect();
+fn crashes(generator: &Generator, random: &mut Random) -> Vec<Fault> {
+    let many = random.weighted(&[(5, 1), (3, 2), (2, 3), (3, generator.nodes)]);
+    let mut nodes: Vec<usize> = (1..=generator.nodes).collect();
     random.shuffle(&mut nodes);
     nodes.truncate(many);
     let apart = Duration::from_millis(random.weighted(&[(2, 0), (1, 2), (1, 20), (1, 300)]));
@@ -219,8 +221,8 @@ fn crashes(drawing: &Drawing, random: &mut Random) -> Vec<Fault> {
 
 /// Some clocks are wrong by less than the cluster tolerates, and some by more. Some nodes also
 /// restart meanwhile.
-fn clock(drawing: &Drawing, random: &mut Random) -> Vec<Fault> {
-    let node = drawing.node(random);
+fn clock(generator: &Generator, random: &mut Random) -> Vec<Fault> {
+    let node = generator.node(random);
     let most = random.weighted(&[(3, 400), (3, 3_000), (1, 8_000), (1, 20_000)]);
     let millis = random.between(most / 2, most) as i64;
     let millis = if random.chance(0.5) { millis } else { -millis };
@@ -233,34 +235,34 @@ fn clock(drawing: &Drawing, random: &mut Random) -> Vec<Fault> {
     faults
 }
 
-fn drift(drawing: &Drawing, random: &mut Random) -> Vec<Fault> {
+fn drift(generator: &Generator, random: &mut Random) -> Vec<Fault> {
     let millionths = random.weighted(&[(1, 500), (1, 20_000), (1, -500), (1, -20_000)]);
-    let node = drawing.node(random);
+    let node = generator.node(random);
     let length = around(Duration::from_secs(10), random);
     one(Kind::Drift { node, millionths }, length)
 }
 
-fn slow_disk(drawing: &Drawing, random: &mut Random) -> Vec<Fault> {
+fn slow_disk(generator: &Generator, random: &mut Random) -> Vec<Fault> {
     let kind = Kind::SlowDisk {
-        node: drawing.node(random),
+        node: generator.node(random),
         by: random.millis(20, 600),
     };
     one(kind, around(SHORT, random))
 }
 
-fn failing_disk(drawing: &Drawing, random: &mut Random) -> Vec<Fault> {
-    let node = drawing.node(random);
+fn failing_disk(generator: &Generator, random: &mut Random) -> Vec<Fault> {
+    let node = generator.node(random);
     one(Kind::FailingDisk { node }, Duration::from_millis(1))
 }
 
-fn full_disk(drawing: &Drawing, random: &mut Random) -> Vec<Fault> {
-    let node = drawing.node(random);
+fn full_disk(generator: &Generator, random: &mut Random) -> Vec<Fault> {
+    let node = generator.node(random);
     one(Kind::FullDisk { node }, around(SHORT, random))
 }
 
 /// Some pauses are short, and others outlast the connections.
-fn pause(drawing: &Drawing, random: &mut Random) -> Vec<Fault> {
-    let node = drawing.node(random);
+fn pause(generator: &Generator, random: &mut Random) -> Vec<Fault> {
+    let node = generator.node(random);
     let usual = random.weighted(&[(2, 100), (2, 1_000), (1, 6_000)]);
     one(
         Kind::Pause { node },
@@ -276,13 +278,13 @@ mod tests {
     fn schedules_fit_their_time() {
         let time = Duration::from_secs(3)..Duration::from_secs(46);
         for seed in 0..200 {
-            let drawing = Drawing {
+            let generator = Generator {
                 nodes: 5,
                 clients: 6,
                 replicas: 3,
                 pace: Pace::Within(time.clone()),
             };
-            let faults = drawing.draw(&mut Random::new(seed));
+            let faults = generator.generate(&mut Random::new(seed));
             assert!(faults.len() >= FEWEST as usize);
             let fits = |f: &Fault| f.begins < f.ends && time.contains(&f.begins);
             assert!(
@@ -296,13 +298,13 @@ mod tests {
     #[test]
     fn small_clusters_have_faults_too() {
         for (seed, nodes) in (0..100).zip([1, 2, 3].into_iter().cycle()) {
-            let drawing = Drawing {
+            let generator = Generator {
                 nodes,
                 clients: 0,
                 replicas: 1,
                 pace: Pace::Gap(Duration::from_millis(200)),
             };
-            assert!(!drawing.draw(&mut Random::new(seed)).is_empty());
+            assert!(!generator.generate(&mut Random::new(seed)).is_empty());
         }
     }
 }
