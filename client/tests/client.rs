@@ -186,7 +186,7 @@ async fn answers_become_results() {
 }
 
 #[tokio::test]
-async fn a_scan_goes_on_by_its_cursor_over_empty_pages() {
+async fn a_scan_continues_by_its_cursor_over_empty_pages() {
     let cluster = Cluster::start(2, |_, _, request| {
         let ClientRequest::Scan(scan) = request else {
             panic!("{request:?} instead of a scan")

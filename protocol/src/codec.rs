@@ -560,7 +560,7 @@ mod tests {
     }
 
     #[test]
-    fn bytes_behind_a_message_are_refused() {
+    fn bytes_after_a_message_are_refused() {
         let mut body = Outgoing::default();
         encode_body(&mut body, &Epoch(7));
         let body = Bytes::from(body.to_vec());

@@ -140,7 +140,7 @@ mod tests {
     use crate::rights::Right;
 
     #[test]
-    fn a_token_is_known_by_its_whole_text_until_it_ends() {
+    fn a_token_is_known_by_its_whole_text_until_it_expires() {
         let mut tokens = Tokens::default();
         let rights = Rights::default().with("default", Right::Read);
         let mut create = |name: &str, secret: u8, ends_at: u64| {

@@ -144,7 +144,7 @@ mod tests {
     ];
 
     #[test]
-    fn draws_keep_their_bounds() {
+    fn samples_keep_their_bounds() {
         let mut random = Random::new(9);
         for _ in 0..1_000 {
             assert!((3..=5).contains(&random.between(3, 5)));

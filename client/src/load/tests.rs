@@ -231,7 +231,7 @@ async fn an_open_loop_counts_the_requests_that_a_stall_kept_from_being_sent() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_open_loop_has_no_more_under_way_than_its_clients() {
+async fn an_open_loop_has_no_more_in_flight_than_its_clients() {
     let store = Fake::new(ms(100));
     let rate = NonZeroU32::new(100);
     let plan = Plan {

@@ -151,7 +151,7 @@ async fn an_equal_value_is_not_written_though_its_bytes_differ() {
 }
 
 #[tokio::test]
-async fn an_update_pauses_at_nodes_without_turns() {
+async fn an_update_backs_off_at_nodes_without_turns() {
     let cluster = Cluster::of_version(Version::OLDEST, 1, |_, _, request| {
         let status = match operation(request).action {
             Action::Write { .. } => Status::PreconditionFailed,

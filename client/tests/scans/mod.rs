@@ -34,7 +34,7 @@ async fn a_scan_over_deleted_keys_ends_at_its_time_limit_with_a_cursor() {
 }
 
 #[tokio::test]
-async fn a_scan_without_a_limit_of_its_own_goes_on_while_it_advances() {
+async fn a_scan_without_a_limit_of_its_own_continues_while_it_advances() {
     let timeout = Duration::from_secs(1);
     let end = tokio::time::Instant::now() + timeout * 3 / 2;
     let cluster = Cluster::start(1, move |number, _, _| {

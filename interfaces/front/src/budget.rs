@@ -255,7 +255,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn large_values_leave_room_for_small_ones() {
+    async fn large_values_leave_capacity_for_small_ones() {
         let budget = Budget::new(1 << 20);
         let transfer = |bytes| budget.reserve_for_transfer(bytes);
         let large = transfer(1 << 20).await.expect("it is free");

@@ -100,7 +100,7 @@ mod tests {
     }
 
     #[test]
-    fn partitions_go_on_with_the_replicas_that_are_left() {
+    fn partitions_continue_with_the_replicas_that_are_left() {
         let six = founded("losses", 6);
         let gone = nodes(&[4, 6]);
         let losses = Losses::with_only(&six, |node| !gone.contains(&node));

@@ -199,7 +199,7 @@ fn a_home_moves_by_a_joint_quorum_and_keeps_its_data() {
 }
 
 #[test]
-fn followers_go_on_for_a_home_that_is_given_up() {
+fn followers_continue_for_a_home_that_is_given_up() {
     let first =
         create(&cluster("aabbbccc"), &by_region(&[("a", 2), ("b", 3)], "a")).expect("created");
     let gone = vec![NodeId(1), NodeId(2)];

@@ -57,7 +57,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_cache_leaves_room_for_tables_and_for_other_programs() {
+    fn the_cache_leaves_space_for_tables_and_for_other_programs() {
         // In MiB, on a machine with 8,000.
         for (case, setting, used, available, expected) in [
             ("tables count", 1_000, (10, 300), 6_000, 700),

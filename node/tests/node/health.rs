@@ -24,7 +24,7 @@ async fn health(asker: &mut Asker) -> (Health, String) {
 }
 
 #[test]
-fn a_full_disk_shows_until_there_is_room() {
+fn a_full_disk_shows_until_there_is_space() {
     run(async {
         let mut cluster = Cluster::new(1);
         let node = cluster.start(0).await;

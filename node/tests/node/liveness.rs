@@ -47,7 +47,7 @@ impl Disk for Hanging {
 
 #[test]
 #[expect(clippy::await_holding_lock, reason = "only other threads take it")]
-fn a_hanging_disk_and_a_blocked_thread_show_until_they_go_on() {
+fn a_hanging_disk_and_a_blocked_thread_show_until_they_resume() {
     run(async {
         let mut cluster = Cluster::new(1);
         let config = cluster.config(0);

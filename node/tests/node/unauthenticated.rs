@@ -67,7 +67,7 @@ fn strangers_are_refused_with_a_reason() {
 }
 
 #[test]
-fn a_node_of_another_authority_gets_nowhere() {
+fn a_node_of_another_ca_gets_nowhere() {
     run(async {
         let (mut a, b, ca) = pair().await;
         let other = ClusterCa::create().expect("made");

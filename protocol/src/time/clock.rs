@@ -185,7 +185,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn draws_rise_above_all_seen(steps in prop::collection::vec((any::<bool>(), 100_000u64..104_000, 0u16..3), 1..60)) {
+        fn stamps_rise_above_all_seen(steps in prop::collection::vec((any::<bool>(), 100_000u64..104_000, 0u16..3), 1..60)) {
             let mut clock = clock();
             let (mut seen, mut drawn) = (Stamp::ZERO, Stamp::ZERO);
             for (draws, wall, counter) in steps {
@@ -242,7 +242,7 @@ mod tests {
     }
 
     #[test]
-    fn a_restart_continues_behind_the_reserve() {
+    fn a_restart_continues_after_the_reserve() {
         let mut clock = HybridClock::new(NodeId(7), Millis(500), &Times::default());
         clock.confirm(true);
         assert_eq!(clock.draw(Millis(100)), Err(DrawError::NoReserve));

@@ -161,8 +161,8 @@ proptest! {
     }
 
     #[test]
-    fn bytes_behind_a_message_are_refused(frame in any_frame(), behind in vec(any::<u8>(), 1..8)) {
-        let body = [&frame.body[..], &behind].concat();
+    fn bytes_after_a_message_are_refused(frame in any_frame(), extra in vec(any::<u8>(), 1..8)) {
+        let body = [&frame.body[..], &extra].concat();
         prop_assert_eq!(decode(&Frame { body: body.into(), ..frame }), 0);
     }
 

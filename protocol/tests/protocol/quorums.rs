@@ -212,7 +212,7 @@ fn each_quorum_and_finish_have_the_majorities_of_regions() {
 }
 
 #[test]
-fn followers_survive_the_encoding_and_older_programs_skip_them() {
+fn followers_survive_the_encoding_and_older_binaries_skip_them() {
     /// An assignment as version 1 knows it.
     #[derive(Deserialize)]
     struct First {

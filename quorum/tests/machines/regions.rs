@@ -128,7 +128,7 @@ const NEAR: &[usize] = &[0, 1, 2];
 const FAR: &[usize] = &[3, 4, 5];
 
 #[test]
-fn only_a_home_that_moves_away_leaves_its_pendings_to_a_proposer() {
+fn only_a_home_that_moves_away_leaves_its_pending_proposals_to_a_proposer() {
     let read = |from, to| Script::start(with_pendings(), between_homes(from, to)).end();
     assert_eq!(read(NEAR, FAR), Some(ReadEnding::GoSerial));
     for to in [NEAR, FAR] {

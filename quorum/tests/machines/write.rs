@@ -191,7 +191,7 @@ fn confirmed_as_often_as_the_level_needs() {
 }
 
 #[test]
-fn serial_keys_go_on_serially() {
+fn serial_keys_continue_serially() {
     // Below a quorum this happens at the first refusal, otherwise when the level is out of reach.
     let go = |tried| WriteEnding::GoSerial { tried };
     check(3, "one", &[(2, Serial), (1, Confirm)], 2, go(true));

@@ -56,7 +56,7 @@ async fn damage_all(net: &Net, client: &Client) -> Result<recovery::Damage> {
 }
 
 #[test]
-fn a_comparison_waits_for_a_replica_that_has_no_room() {
+fn a_comparison_waits_for_a_replica_that_has_no_capacity() {
     cluster(3, |it| it.replica.max_reading = 1).run(async |net| {
         let client = net.client().await?;
         for name in ["a", "b", "c", "d"] {

@@ -155,7 +155,7 @@ fn regions_are_as_far_apart_as_in_reality() {
 }
 
 #[test]
-fn a_paused_node_goes_on_where_it_was() {
+fn a_paused_node_resumes_where_it_was() {
     Cluster::new(3).seeds(0..3).run(async |net| {
         let client = net.client().await?;
         for node in 1..=3 {

@@ -64,7 +64,7 @@ async fn crossings<T>(
 }
 
 #[test]
-fn each_level_crosses_the_ocean_as_often_as_it_must() {
+fn each_level_crosses_the_wan_as_often_as_it_must() {
     cluster().run(async |net| {
         let client = net.client_in(EU).await?;
         let global = keyspace(&net, &client, Serial::Global).await?;
@@ -276,7 +276,7 @@ fn first_attempts_get_enough_time_for_far_replicas_in_a_region_with_most_members
 }
 
 #[test]
-fn a_lost_home_is_given_up_and_its_followers_go_on() {
+fn a_lost_home_is_given_up_and_its_followers_continue() {
     cluster().run(async |net| {
         let client = keyspace(&net, &net.client_in(US).await?, EU.into()).await?;
         client.put("sum", 2).consistency(EachQuorum).await?;

@@ -41,7 +41,7 @@ async fn drift_apart(net: &Net, millis: i64) {
 }
 
 #[test]
-fn a_read_does_not_go_back_behind_a_write_that_no_quorum_has_yet() {
+fn a_read_does_not_go_back_before_a_write_that_no_quorum_has_yet() {
     let cluster = Cluster::new(3).regions([EU, US, US]).steady().seeds(0..1);
     cluster.run(async |net| {
         let (eu, us) = (net.client_in(EU).await?, net.client_in(US).await?);

@@ -91,7 +91,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn bytes_go_on_from_chunk_to_chunk() {
+    fn bytes_continue_from_chunk_to_chunk() {
         let (mut spares, mut all) = (SpareChunks::default(), Vec::new());
         for round in 0..3u8 {
             let mut buffer = Buffer::default();

@@ -257,7 +257,7 @@ impl World {
 }
 
 #[test]
-fn changes_roots_and_pendings_are_those_of_a_model() {
+fn changes_roots_and_pending_proposals_are_those_of_a_model() {
     for seed in 0..4 {
         let options = Options {
             sync: [Sync::Always, Sync::Never][seed as usize % 2],
@@ -299,7 +299,7 @@ fn count_changes(engine: &Engine, position: Position) -> usize {
 }
 
 #[test]
-fn recent_changes_and_pendings_are_found_without_reading_older_tables() {
+fn recent_changes_and_pending_proposals_are_found_without_reading_older_tables() {
     let (disk, engine) = with_tables();
     store(&engine, key(1, b"earlier"), &record(600, "x")).expect("stores");
     let cut = engine.end();

@@ -73,7 +73,7 @@ fn would_block<T>(result: Result<T, WriteError>) -> bool {
 }
 
 #[test]
-fn an_update_that_would_wait_changes_nothing_and_goes_on_with_what_was_found() {
+fn an_update_that_would_wait_changes_nothing_and_continues_with_what_was_found() {
     let disk = MemoryDisk::new();
     let engine = in_tables(&disk, CACHELESS, |engine| {
         store(engine, key(1, b"a"), &record(5, "old")).expect("stores");

@@ -122,7 +122,7 @@ fn a_dead_cold_segment_is_removed() {
 
 /// On a full disk, a failed attempt must not take space.
 #[test]
-fn failed_moves_take_no_room() {
+fn failed_moves_take_no_space() {
     let disk = MemoryDisk::new();
     let engine = open(&disk);
     // Some records are in the first part that is read, and some in the second.

@@ -363,7 +363,7 @@ fn discarded_data_never_come_back() {
 /// When idle, an engine that gave up half of its data takes about as much space as one that never
 /// had them.
 #[test]
-fn the_room_of_discarded_data_comes_back() {
+fn the_space_of_discarded_data_comes_back() {
     const OPTIONS: Options = Options {
         segment_bytes: 256 << 10,
         pending_limit_bytes: 16 << 10,

@@ -259,7 +259,7 @@ fn held_bytes(engine: &Engine) -> u64 {
 }
 
 #[test]
-fn expired_values_give_their_room_back_with_and_without_a_rest() {
+fn expired_values_free_their_space_whether_idle_or_not() {
     let options = Options {
         segment_bytes: 1 << 20,
         memtable_bytes: 8 << 20,
@@ -367,7 +367,7 @@ fn few_expired_values_that_take_much_of_the_tables_are_compacted() {
 
 /// Elsewhere so few superseded entries would not be worth a compaction.
 #[test]
-fn a_full_disk_gets_the_room_of_a_few_small_values_back() {
+fn a_full_disk_gets_the_space_of_a_few_small_values_back() {
     for deletes in [false, true] {
         let disk = MemoryDisk::new();
         disk.set_capacity(Some(6 << 20));
@@ -430,7 +430,7 @@ fn values_that_expire_together_are_not_copied() {
 }
 
 #[test]
-fn forgotten_keys_leave_nothing_at_rest() {
+fn forgotten_keys_leave_nothing_when_idle() {
     for (count, lasting, restarts) in [
         (3, 0, false),
         (3, 0, true),

@@ -93,7 +93,7 @@ fn deletes_that_come_faster_than_compactions_free_it() {
 }
 
 #[test]
-fn tombstones_of_absent_keys_leave_room_for_those_that_free_it() {
+fn tombstones_of_absent_keys_leave_space_for_those_that_free_it() {
     let small = Small::new(3 << 20);
     let first = small.fill(1, |n| expiring(n, 16 << 10, 5000));
     let absent = small.fill(first + 1, tombstone);

@@ -58,7 +58,7 @@ fn bytes_per_key(is_serial: bool, promises_before: Millis) -> (Engine, u64) {
 }
 
 #[test]
-fn a_key_that_was_compared_and_set_does_not_keep_its_promise_at_rest() {
+fn a_key_that_was_compared_and_set_does_not_keep_its_promise_when_idle() {
     let (_, plain) = bytes_per_key(false, Millis(0));
     let (engine, promised) = bytes_per_key(true, Millis(0));
     let name = 5u64.to_be_bytes();

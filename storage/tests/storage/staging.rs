@@ -253,7 +253,7 @@ fn a_full_disk_refuses_staging_and_harms_nothing_else() {
 /// A refused thread tries again. Its attempts must not take space from others, above all from
 /// flushes.
 #[test]
-fn failed_staging_takes_no_room_on_a_full_disk() {
+fn failed_staging_takes_no_space_on_a_full_disk() {
     let disk = MemoryDisk::new();
     let engine = open(&disk);
     let at = key(1, b"a");

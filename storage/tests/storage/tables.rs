@@ -243,7 +243,7 @@ fn replay_begins_after_the_tables_and_older_segments_are_removed() {
 }
 
 #[test]
-fn an_idle_log_gives_back_its_unused_room() {
+fn an_idle_log_releases_its_unused_space() {
     let disk = MemoryDisk::new();
     let options = Options {
         segment_bytes: 8 << 20,

@@ -11,7 +11,7 @@ use dunlin_storage::{Engine, MemoryDisk, Options, Sync, WriteError};
 use crate::support::{SMALL, change, flush, key, look, open, record, stamp, store, value};
 
 #[test]
-fn writes_beyond_the_pending_limit_are_refused_until_there_is_room() {
+fn writes_beyond_the_pending_limit_are_refused_until_the_log_catches_up() {
     let disk = MemoryDisk::new();
     let (engine, _) = open(&disk);
     let mut taken = 0;

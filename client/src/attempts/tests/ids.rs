@@ -59,7 +59,7 @@ fn attempts_get_twice_as_long_each_time_under_one_id() {
 }
 
 #[test]
-fn refused_ids_are_drawn_anew_and_then_by_the_coordinator() {
+fn refused_ids_are_generated_anew_and_then_by_the_coordinator() {
     let mut run = Run::new(put());
     let (_, attempt, first) = run.sent();
     run.report(

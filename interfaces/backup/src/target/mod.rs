@@ -278,7 +278,7 @@ mod tests {
 
     /// No client is built, so nothing can be sent.
     #[test]
-    fn s3_needs_both_keys_and_sound_variables() {
+    fn s3_needs_both_keys_and_valid_variables() {
         let check = |variables: &str| {
             let pairs = variables.split(',').filter_map(|pair| pair.split_once('='));
             let pairs = pairs.map(|(name, value)| (format!("AWS_{name}"), value.to_owned()));

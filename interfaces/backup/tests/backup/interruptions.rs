@@ -25,7 +25,7 @@ pub(crate) async fn interrupt<T>(
 }
 
 #[test]
-fn an_interrupted_run_does_not_exist_and_the_next_one_goes_on() {
+fn an_interrupted_run_does_not_exist_and_the_next_one_resumes() {
     cluster(1).run(async |net| {
         let (client, shelf) = (connect(&net).await?, Shelf::new());
         fill(&client, 0..200, "old").await?;
@@ -61,7 +61,7 @@ fn an_interrupted_run_does_not_exist_and_the_next_one_goes_on() {
 }
 
 #[test]
-fn an_interrupted_restore_shows_nothing_and_goes_on_with_its_own_run() {
+fn an_interrupted_restore_shows_nothing_and_resumes_its_own_run() {
     cluster(1).run(async |net| {
         let (client, shelf) = (connect(&net).await?, Shelf::new());
         fill(&client, 0..400, "old").await?;

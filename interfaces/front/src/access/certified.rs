@@ -121,7 +121,7 @@ mod tests {
     }
 
     #[test]
-    fn rights_end_with_the_first_certificate_of_the_chain_that_ends() {
+    fn rights_end_with_the_first_certificate_of_the_chain_that_expires() {
         let has_rights = |years: &[i32]| {
             let chain: Vec<_> = years.iter().copied().map(ending_in).collect();
             let verifier = watch::Sender::new(trusting(&[&ending_in(2999)]));

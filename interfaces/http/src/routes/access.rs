@@ -119,7 +119,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_token_stands_behind_its_scheme() {
+    fn a_token_comes_after_its_scheme() {
         let token = |text| bearer(&HeaderValue::from_static(text)).map(str::to_owned);
         assert_eq!(token("Bearer a.b").as_deref(), Some("a.b"));
         assert_eq!(token("bearer  a.b ").as_deref(), Some("a.b"));

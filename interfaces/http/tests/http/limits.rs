@@ -79,7 +79,7 @@ async fn a_client_that_does_not_read_loses_its_connection() {
 
 /// Clients may take hours to send or to read large values.
 #[test]
-fn large_values_under_way_leave_memory_for_small_ones() {
+fn large_values_in_flight_leave_memory_for_small_ones() {
     let setup = Setup::with(Settings {
         memory: 4 << 20,
         ..settings()
@@ -205,7 +205,7 @@ async fn a_request_has_few_header_fields() {
 }
 
 #[test]
-fn a_server_that_ends_answers_what_is_under_way() {
+fn a_server_that_ends_answers_what_is_in_flight() {
     let Setup { server, cluster } = Setup::new();
     let address = server.local_addr();
     let (mut busy, mut idle) = (Connection::open(address), Connection::open(address));

@@ -100,7 +100,7 @@ fn the_look_for_a_keyspace_has_the_time_of_the_request() {
 }
 
 #[test]
-fn a_request_that_finds_no_room_in_the_client_does_not_hear_of_its_options() {
+fn a_request_that_finds_no_capacity_in_the_client_does_not_hear_of_its_options() {
     dunlin_tidy::deadline();
     let (cluster, counter) = (
         Local::start(1).expect("it starts"),

@@ -24,7 +24,7 @@ fn first_placement_follows_the_ring() {
 }
 
 #[test]
-fn first_member_with_room_fills_a_free_place() {
+fn first_member_with_capacity_fills_a_free_place() {
     let members = members(12, 1);
     let (old, staying) = (first(12, &members, 3), &members[1..]);
     let new = propose(bits(12), staying, 3, &old).expect("proposed");

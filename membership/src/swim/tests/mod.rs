@@ -437,7 +437,7 @@ fn renewed_member_answers_for_its_old_generation_and_ignores_verdicts_on_it() {
 }
 
 #[test]
-fn renewed_member_goes_on_probing() {
+fn renewed_member_keeps_probing() {
     let mut net = settled(1);
     renew_unheard(&mut net);
     net.run(seconds(20));

@@ -359,7 +359,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_that_is_restarted_goes_on_where_it_was() {
+    fn a_node_that_is_restarted_resumes_where_it_was() {
         let disk = MemoryDisk::new();
         let mut now = Millis(1 << 40);
         fill(&engine(&disk));

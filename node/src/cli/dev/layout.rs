@@ -434,7 +434,7 @@ mod tests {
     }
 
     #[test]
-    fn a_second_run_goes_on_with_the_first_ones_files() {
+    fn a_second_run_continues_with_the_first_ones_files() {
         let root = tempfile::tempdir().expect("a folder");
         let first = Layout::prepare(&dev(), root.path(), FREE).expect("made");
         assert_eq!(

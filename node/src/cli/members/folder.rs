@@ -452,7 +452,7 @@ mod tests {
     }
 
     #[test]
-    fn a_named_folder_stays_and_an_interrupted_attempt_goes_on_in_it() {
+    fn a_named_folder_stays_and_an_interrupted_attempt_resumes_in_it() {
         let folder = tempfile::tempdir().expect("a folder");
         fs::create_dir(folder.path().join("lost+found")).expect("created");
         let begin = |secret: &[u8]| {

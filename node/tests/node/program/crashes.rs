@@ -87,7 +87,7 @@ fn a_write_is_not_older_than_what_was_there_before_it() {
 }
 
 #[test]
-fn two_nodes_of_three_go_on_and_the_third_one_comes_back() {
+fn two_nodes_of_three_continue_and_the_third_one_comes_back() {
     let home = Home::new();
     let dev = home.dev(3);
     home.dunlin("put early 1").expect(0);

@@ -3,7 +3,7 @@
 use super::{Home, bytes};
 
 #[test]
-fn what_cannot_go_on_names_its_keyspace_and_the_way_out() {
+fn what_cannot_continue_names_its_keyspace_and_the_way_out() {
     let home = Home::new();
     let dev = home.dev(3);
     for keyspace in ["pair --replicas 2", "single --replicas 1"] {

@@ -51,7 +51,7 @@ fn a_large_file_goes_in_and_out() {
 }
 
 #[test]
-fn an_interrupted_upload_says_how_to_go_on() {
+fn an_interrupted_upload_says_how_to_resume() {
     let home = Home::new();
     let dev = home.dev(3);
     let content = bytes(4 << 20, 2);

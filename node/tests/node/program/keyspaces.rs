@@ -152,7 +152,7 @@ fn keys_with_one_prefix_are_scanned_in_order() {
 }
 
 #[test]
-fn a_scan_goes_on_at_a_cursor_and_says_what_it_leaves_out() {
+fn a_scan_resumes_at_a_cursor_and_says_what_it_leaves_out() {
     let home = Home::new();
     let dev = home.dev(3);
     home.dunlin("keyspace create chat --partition-by /")

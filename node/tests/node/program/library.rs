@@ -14,7 +14,7 @@ pub(super) async fn connect(home: &Home) -> Client {
 }
 
 #[test]
-fn a_program_works_with_typed_values_and_many_keys() {
+fn an_application_works_with_typed_values_and_many_keys() {
     let home = Home::new();
     let dev = home.dev(3);
     run(async {

@@ -52,7 +52,7 @@ fn stop(mut process: Child) {
 }
 
 #[test]
-fn machine_joins_with_three_nodes_and_goes_on_when_one_leaves() {
+fn machine_joins_with_three_nodes_and_continues_when_one_leaves() {
     let home = Home::new();
     let dev = home.dev(3);
     home.dunlin("put a 1").expect(0);

@@ -120,7 +120,7 @@ fn cluster_whose_members_have_changed_moves_to_other_ports() {
 }
 
 #[test]
-fn last_node_goes_on_without_the_lost_ones() {
+fn last_node_continues_without_the_lost_ones() {
     let home = Home::new();
     let dev = home.dev(3);
     home.dunlin("put a 1 --level all").expect(0);

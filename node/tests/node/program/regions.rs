@@ -299,7 +299,7 @@ fn remove_ap(home: &Home) {
 }
 
 #[test]
-fn regions_serve_their_levels_alone_and_go_on_without_a_lost_one() {
+fn regions_serve_their_levels_alone_and_continue_without_a_lost_one() {
     let home = Home::new();
     let dev = home.dev_with("d", 6, &["--regions", "eu,us,ap"]);
     create_keyspaces(&home);

@@ -217,7 +217,7 @@ fn cluster_opens_and_its_backup_and_tokens_work(release: &str, version: u32) {
 
 /// Takes the steps of the guide, with the configurations and certificates as they are.
 #[test]
-fn nodes_of_70e4cc7_start_and_their_authority_certifies_clients() {
+fn nodes_of_70e4cc7_start_and_their_ca_certifies_clients() {
     let home = unpack("70e4cc7");
     let free = [(); 3].map(|()| std::net::UdpSocket::bind("127.0.0.1:0").expect("bound"));
     for file in ["context", "n1/config", "n2/config", "n3/config"] {

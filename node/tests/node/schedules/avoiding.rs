@@ -68,7 +68,7 @@ fn a_slow_log_does_not_move_a_proposer() {
 }
 
 #[test]
-fn a_first_replica_without_room_does_not_keep_its_keys() {
+fn a_first_replica_without_capacity_does_not_keep_its_keys() {
     let mut net = Net::with(5, |config| config.coordinator.max_in_flight = 1);
     let (replicas, stranger) = (net.replicas("k"), net.stranger("k"));
     let [first, _, last] = replicas[..] else {

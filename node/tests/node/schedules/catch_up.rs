@@ -116,7 +116,7 @@ fn node_that_was_away_gets_the_difference_once() {
 }
 
 #[test]
-fn lists_take_turns_at_replicas_that_have_little_room() {
+fn lists_take_turns_at_replicas_that_have_little_capacity() {
     let mut net = Net::with(3, |config| config.replica.max_reading = 1);
     let keys = keys("key", 200);
     net.cut(&[2]);
@@ -184,7 +184,7 @@ fn reads_at_one_avoid_a_node_that_is_catching_up() {
 }
 
 #[test]
-fn write_that_exists_only_as_pendings_holds_the_watermarks_until_it_is_settled() {
+fn write_that_exists_only_as_pending_proposals_holds_the_watermarks_until_it_is_settled() {
     for restarts in [false, true] {
         let mut net = upgraded();
         net.hold(is_commit);
@@ -265,7 +265,7 @@ fn cluster_of_the_first_version_sends_and_stores_nothing_of_it() {
 }
 
 #[test]
-fn returning_node_is_level_at_once_and_holds_nobody_up() {
+fn returning_node_is_in_sync_at_once_and_holds_nobody_up() {
     let mut net = upgraded();
     net.cut(&[2]);
     write(&mut net, 0, put("key", "1", Level::Quorum));
@@ -368,7 +368,7 @@ fn full_disk_takes_the_deletions_of_a_list_and_claims_no_more() {
 
 /// So many units that rounds are left out, and more of them differ than one request can name.
 #[test]
-fn tens_of_thousands_of_units_become_level() {
+fn tens_of_thousands_of_units_become_in_sync() {
     let mut net = Net::with(3, |config| {
         let founders = Founders {
             name: "many".into(),

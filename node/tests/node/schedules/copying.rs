@@ -144,7 +144,7 @@ fn key_that_cannot_be_settled_yet_does_not_begin_the_copy_anew() {
 
 /// The chunks are there, and no manifest names them yet.
 #[test]
-fn upload_goes_on_while_all_its_replicas_change() {
+fn upload_continues_while_all_its_replicas_change() {
     let mut net = Net::new(3);
     let upload = Upload::new(&net, "k", 1, 5000);
     net.upload(&upload);

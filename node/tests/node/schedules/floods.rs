@@ -62,7 +62,7 @@ fn few(config: &mut NodeConfig) {
 }
 
 #[test]
-fn a_hot_key_leaves_room_for_other_keys() {
+fn a_hot_key_leaves_capacity_for_other_keys() {
     for operation in [read("hot", Level::Quorum), put("hot", "v", Level::Quorum)] {
         let request = |_| ClientRequest::Operate(operation.clone());
         check(|| flood_coordinator(few, request, true), Status::Ok);
@@ -70,7 +70,7 @@ fn a_hot_key_leaves_room_for_other_keys() {
 }
 
 #[test]
-fn a_keyspace_leaves_room_for_other_keyspaces() {
+fn a_keyspace_leaves_capacity_for_other_keyspaces() {
     let reads = |i: usize| ClientRequest::Operate(read(&i.to_string(), Level::Quorum));
     check(|| flood_coordinator(few, reads, false), Status::Ok);
     let scan = ClientRequest::Scan(ScanRequest {
@@ -98,7 +98,7 @@ fn values_of_a_keyspace_leave_memory_for_other_keyspaces() {
 }
 
 #[test]
-fn a_flood_of_writes_leaves_room_in_the_queue_for_the_log() {
+fn a_flood_of_writes_leaves_capacity_in_the_queue_for_the_log() {
     let flood = |key: fn(usize) -> String, is_same_keyspace| {
         let (mut net, quiet) = cluster(|it| it.replica.max_waiting = 100);
         net.stalled.fill(true);
@@ -115,7 +115,7 @@ fn a_flood_of_writes_leaves_room_in_the_queue_for_the_log() {
 }
 
 #[test]
-fn a_flood_of_cold_reads_leaves_room_at_the_disk_and_waits_behind_others() {
+fn a_flood_of_cold_reads_leaves_capacity_at_the_disk_and_waits_behind_others() {
     let flood = || {
         let (mut net, quiet) = cluster(|it| it.replica.max_reading = 400);
         let keys = (0..450).map(|i| (FLOODED, i.to_string()));

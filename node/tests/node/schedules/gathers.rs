@@ -60,7 +60,7 @@ fn a_gather_that_has_waited_is_read_though_its_keyspace_has_its_share() {
 }
 
 #[test]
-fn gathers_of_one_keyspace_leave_room_and_turns_to_another() {
+fn gathers_of_one_keyspace_leave_capacity_and_turns_to_another() {
     let (mut net, quiet) = paused(|_| {});
     for _ in 0..270 {
         net.send(0, sorted(scan(FLOODED)));

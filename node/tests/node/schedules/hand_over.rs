@@ -59,7 +59,7 @@ fn a_late_refusal_does_not_count_once_another_node_has_the_operation() {
 /// that was tried before must not wait at `a` either, and each write under an id that the
 /// application chose counts as such.
 #[test]
-fn an_operation_goes_on_if_the_first_replica_sees_no_majority() {
+fn an_operation_continues_if_the_first_replica_sees_no_majority() {
     for tried in [false, true] {
         let mut net = Net::new(5);
         let (replicas, stranger) = (net.replicas("k"), net.stranger("k"));

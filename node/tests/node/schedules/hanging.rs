@@ -59,7 +59,7 @@ fn a_read_does_not_wait_for_a_replica_that_hangs_when_all_were_asked() {
 /// The coordinator's own disk hangs for reads, as in `slow.rs`, and a few reads already wait for
 /// it.
 #[test]
-fn a_plain_write_goes_on_although_many_reads_wait_for_the_coordinators_disk() {
+fn a_plain_write_proceeds_although_many_reads_wait_for_the_coordinators_disk() {
     let mut net = Net::with(5, |config| config.replica.max_reading = 4);
     let reader = net.replicas("k")[0];
     assert_eq!(

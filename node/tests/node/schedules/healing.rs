@@ -121,7 +121,7 @@ fn one_of_four_replicas_heals_while_a_lost_one_leaves() {
 
 /// A member of 2bbb64f reports its damage only to the keeper whose turn it is.
 #[test]
-fn damaged_replica_is_not_taken_for_sound_when_a_turn_begins() {
+fn damaged_replica_is_not_taken_for_healthy_when_a_turn_begins() {
     let mut net = Net::new(3);
     let pair = net.create_keyspace("pair", 2);
     let (_, partition) = key_of(&net, pair, 3);
@@ -173,7 +173,7 @@ fn lost_member_is_replaced_or_leaves_although_keys_have_two_replicas() {
 
 /// The member that is down has the only healthy copy.
 #[test]
-fn no_partition_goes_on_with_a_damaged_replica_alone() {
+fn no_partition_continues_with_a_damaged_replica_alone() {
     let mut net = Net::new(4);
     let pair = net.create_keyspace("pair", 2);
     fill(&mut net, pair);
@@ -195,7 +195,7 @@ fn no_partition_goes_on_with_a_damaged_replica_alone() {
 }
 
 #[test]
-fn partition_with_two_damaged_replicas_goes_on_with_the_third_when_asked() {
+fn partition_with_two_damaged_replicas_continues_with_the_third_when_asked() {
     let mut net = Net::new(3);
     let keyspace = KeyspaceId::DEFAULT;
     let (key, partition) = key_of(&net, keyspace, 2);
@@ -214,7 +214,7 @@ fn partition_with_two_damaged_replicas_goes_on_with_the_third_when_asked() {
 }
 
 #[test]
-fn only_node_goes_on_when_asked_although_its_topology_is_damaged() {
+fn only_node_continues_when_asked_although_its_topology_is_damaged() {
     let mut net = Net::replicated(1, 1, |_| {});
     let keyspace = net.create_keyspace("a", 1);
     let (key, _) = {
@@ -231,7 +231,7 @@ fn only_node_goes_on_when_asked_although_its_topology_is_damaged() {
 }
 
 #[test]
-fn damage_that_heals_by_itself_is_not_given_up() {
+fn damage_that_heals_automatically_is_not_given_up() {
     let mut net = Net::new(3);
     let (_, partition) = key_of(&net, KeyspaceId::DEFAULT, 2);
     net.cut(&[2]);

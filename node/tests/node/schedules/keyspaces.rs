@@ -89,7 +89,7 @@ fn new_keyspace_works_before_all_replicas_know_it() {
 }
 
 #[test]
-fn dropped_keyspace_ends_what_is_under_way() {
+fn dropped_keyspace_ends_what_is_in_flight() {
     let mut net = Net::new(3);
     let keyspace = create(&mut net, 0, "a");
     await_all(&mut net, keyspace);

@@ -151,7 +151,7 @@ fn new_keepers_have_the_topology() {
 
 /// A member learns from another one that its change was made, before the keepers tell it.
 #[test]
-fn member_goes_on_after_a_change_that_it_heard_of() {
+fn member_continues_after_a_change_that_it_heard_of() {
     let mut net = Net::new(3);
     let proposals = RefCell::new(BTreeSet::new());
     net.hold(move |m| match (&m.body, m.register()) {

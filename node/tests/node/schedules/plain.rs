@@ -52,7 +52,7 @@ fn a_late_first_attempt_does_not_overwrite_what_came_after_the_second() {
 /// The key held a plain write from a fast clock when it turned serial. The ids of later writes are
 /// below that of this write.
 #[test]
-fn a_write_with_an_id_that_a_key_may_have_forgotten_is_told_to_draw_a_later_one() {
+fn a_write_with_an_id_that_a_key_may_have_forgotten_is_told_to_generate_a_later_one() {
     let mut net = Net::new(5);
     let (replicas, stranger) = (net.replicas("k"), net.stranger("k"));
     net.skew[replicas[0]] = 400;

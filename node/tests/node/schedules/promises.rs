@@ -100,7 +100,7 @@ fn a_write_at_all_with_an_id_of_the_callers_is_on_all_replicas() {
 
 /// The coordinator has no capacity for the value that an increment reads.
 #[test]
-fn an_increment_that_finds_no_room_for_the_value_does_not_ask_again_and_again() {
+fn an_increment_that_finds_no_capacity_for_the_value_does_not_ask_again_and_again() {
     const LEN: usize = 1 << 15;
     let mut net = Net::with(5, |config| config.coordinator.max_in_flight_bytes = 3 * LEN);
     let (replicas, stranger) = (net.replicas("big"), net.stranger("big"));

@@ -48,7 +48,7 @@ fn give_up(net: &Net, gone: &[u64]) -> Change {
 }
 
 #[test]
-fn last_node_goes_on_and_others_join_it() {
+fn last_node_continues_and_others_join_it() {
     let mut net = Net::new(3);
     // It starts only after the loss.
     let new = net.join(0, None);
@@ -125,7 +125,7 @@ fn members_that_come_back_answer_for_nothing() {
 
 /// The others were restarted meanwhile, and no majority of the members confirms their clocks.
 #[test]
-fn half_of_the_members_goes_on_after_a_restart() {
+fn half_of_the_members_continues_after_a_restart() {
     const GONE: &[usize] = &[3, 4, 5];
     let mut net = Net::new(6);
     let keys: Vec<String> = (0..100).map(|i| format!("k{i}")).collect();

@@ -225,7 +225,7 @@ fn with_deleted_keys(count: usize) -> Net {
 }
 
 #[test]
-fn slow_page_goes_on_when_its_replicas_change() {
+fn slow_page_continues_when_its_replicas_change() {
     let mut net = with_deleted_keys(0);
     net.hold(is_scan);
     let from = ScanCursor {

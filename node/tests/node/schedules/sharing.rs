@@ -50,7 +50,7 @@ fn read_after_write() -> Vec<u8> {
 }
 
 #[test]
-fn a_read_never_joins_a_round_that_is_under_way() {
+fn a_read_never_joins_a_round_that_is_in_flight() {
     assert_eq!(read_after_write(), b"new");
     if Canary::ARE_BUILT {
         Canary::plant(Some(Canary::ReadJoinsLate));

@@ -305,7 +305,7 @@ fn sorted_scan_does_without_a_node_that_hangs_or_dies() {
 }
 
 #[test]
-fn sorted_scan_goes_on_while_members_change() {
+fn sorted_scan_continues_while_members_change() {
     let (mut net, model) = filled(4);
     net.hold(is_gather);
     let page = net.send(0, sorted(everything(1_000)));
@@ -336,7 +336,7 @@ fn sorted_scan_goes_on_while_members_change() {
 /// A node with many keys tallies only some partitions with each request, and gives no number for
 /// one that is too large.
 #[test]
-fn count_goes_on_behind_the_last_tally_and_at_its_cursor() {
+fn count_continues_after_the_last_tally_and_at_its_cursor() {
     let (mut net, _) = filled(3);
     net.hold(|it| matches!(&it.body, Body::Reply(_, reply) if matches!(reply.body, PeerReplyBody::Gathered(_))));
     let (mut scan, mut steps) = (everything(1), Vec::new());

@@ -126,7 +126,7 @@ fn an_orderly_end_answers_first() {
 }
 
 #[test]
-fn a_new_authority_also_ends_handshakes_under_way() {
+fn a_new_ca_also_ends_handshakes_in_progress() {
     run(async {
         let (old, new) = (ClusterCa::create(), ClusterCa::create());
         let (old, new) = (old.expect("made"), new.expect("made"));

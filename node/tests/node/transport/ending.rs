@@ -30,7 +30,7 @@ fn short_lived(ca: &ClusterCa, names: &[String]) -> CertifiedKey {
 }
 
 #[test]
-fn a_client_loses_its_connection_when_its_certificate_ends() {
+fn a_client_loses_its_connection_when_its_certificate_expires() {
     run(async {
         let ca = ClusterCa::create().expect("made");
         let node = Node::start(&ca, CLUSTER, 1, 1);
@@ -50,7 +50,7 @@ fn a_client_loses_its_connection_when_its_certificate_ends() {
 }
 
 #[test]
-fn a_peer_shows_its_new_certificate_when_the_old_one_ends() {
+fn a_peer_shows_its_new_certificate_when_the_old_one_expires() {
     run(async {
         let ca = ClusterCa::create().expect("made");
         let mut a = Node::start(&ca, CLUSTER, 1, 1);

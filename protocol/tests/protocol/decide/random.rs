@@ -8,7 +8,7 @@ use super::*;
 proptest! {
     /// The rule never panics, and promise, ballot and serial state only go forwards.
     #[test]
-    fn any_requests_leave_a_sound_register(requests in prop::collection::vec(small(generate::register_request()), 1..40)) {
+    fn any_requests_leave_a_valid_register(requests in prop::collection::vec(small(generate::register_request()), 1..40)) {
         let mut it: Register<u64> = Register::default();
         for (i, request) in requests.iter().enumerate() {
             let before = it;

@@ -175,7 +175,7 @@ fn a_value_outlives_its_ttl_only_if_the_cluster_resumed_from_before_its_expiry()
 }
 
 #[test]
-fn the_history_goes_on_after_a_loss() {
+fn the_history_continues_after_a_loss() {
     let create = |second| {
         write(
             second,

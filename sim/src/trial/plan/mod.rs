@@ -253,7 +253,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn seeds_draw_all_sizes_and_leave_out_each_part() {
+    fn seeds_pick_all_sizes_and_leave_out_each_part() {
         let plans =
             Vec::from_iter((0..2_000).map(|it| Plan::new(&Preset::default(), &Random::new(it))));
         let replicas = plans

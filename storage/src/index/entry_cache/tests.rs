@@ -47,7 +47,7 @@ fn entries_that_are_read_stay_cached() {
 }
 
 #[test]
-fn without_room_nothing_is_cached() {
+fn without_space_nothing_is_cached() {
     for bytes in [0, 100, 1000] {
         let mut cache = EntryCache::new(bytes);
         cache.insert(1, b"a", b"b");

@@ -224,7 +224,7 @@ fn a_directory_opens_around_a_file_that_cannot_be_opened() {
 /// A node is killed on a full disk. What it allocates ahead when it is opened must not take the
 /// space that its manifest needs.
 #[test]
-fn more_room_never_keeps_a_directory_from_opening() {
+fn more_space_never_keeps_a_directory_from_opening() {
     let disk = MemoryDisk::new();
     let engine = Engine::open(Arc::new(disk.clone()), LARGE)
         .expect("opens")
@@ -287,7 +287,7 @@ fn first_segment(engine: &Engine) -> String {
 
 /// A segment's header is damaged, which loses nothing and is found at each opening.
 #[test]
-fn restarts_beside_damage_take_no_more_room_than_others() {
+fn restarts_beside_damage_take_no_more_space_than_others() {
     let used = |is_damaged: bool| {
         let disk = MemoryDisk::new();
         let open = || {

@@ -350,7 +350,7 @@ fn a_snapshot_is_a_directory_of_its_own() {
 }
 
 #[test]
-fn a_snapshot_has_what_was_written_while_a_flush_was_under_way() {
+fn a_snapshot_has_what_was_written_while_a_flush_was_in_progress() {
     let disk = MemoryDisk::new();
     let engine = open_with(&disk, TINY);
     let mut n = 0u64;
@@ -383,7 +383,7 @@ fn a_snapshot_has_what_was_written_while_a_flush_was_under_way() {
 /// A snapshot that is asked for again has everything up to the first call, however long the log
 /// takes and however much is written meanwhile.
 #[test]
-fn a_snapshot_is_made_while_writes_go_on() {
+fn a_snapshot_is_made_while_writes_continue() {
     let engine = open_with(&MemoryDisk::new(), TINY);
     let mut n = 0;
     let mut store_one = || {

@@ -365,7 +365,7 @@ fn deletes_free_a_full_disk() {
 /// Other programs fill the disk while the engine is idle and keeps little space. Writes are refused
 /// then before there is more than can be flushed.
 #[test]
-fn deletes_free_a_disk_that_filled_up_at_rest() {
+fn deletes_free_a_disk_that_filled_up_when_idle() {
     let small = Options {
         memtable_bytes: 2 << 10,
         ..SMALL
@@ -451,7 +451,7 @@ fn deletes_free_a_disk_that_filled_up_at_rest() {
 /// Other programs free space on a full disk while nothing is written. The next write is not refused
 /// because of the past.
 #[test]
-fn upkeep_notices_that_a_disk_has_room_again() {
+fn upkeep_notices_that_a_disk_has_space_again() {
     for rests in [false, true] {
         let disk = MemoryDisk::new();
         let (engine, _) = Engine::open(Arc::new(disk.clone()), SMALL).expect("opens");

@@ -34,7 +34,7 @@ fn nothing_is_lost_where_files_cannot_be_preallocated() {
 /// A short write, or a sync that finds no space, is no failure of the disk, as long as nothing
 /// depends on it.
 #[test]
-fn a_disk_that_fills_up_in_the_middle_of_a_write_goes_on_once_there_is_room() {
+fn a_disk_that_fills_up_in_the_middle_of_a_write_continues_once_there_is_space() {
     for is_delayed in [false, true] {
         let disk = MemoryDisk::new();
         let (engine, _) = open_with(&disk, TINY);
@@ -77,7 +77,7 @@ fn a_disk_that_fills_up_in_the_middle_of_a_write_goes_on_once_there_is_room() {
 /// There is space again, and the owner first says that nothing was written for a while, as a node
 /// does every two seconds.
 #[test]
-fn an_engine_at_rest_writes_a_refused_batch_once_there_is_room() {
+fn an_idle_engine_writes_a_refused_batch_once_there_is_space() {
     let disk = MemoryDisk::new();
     disk.copy_on_write(true);
     let options = Options {
@@ -107,7 +107,7 @@ fn an_engine_at_rest_writes_a_refused_batch_once_there_is_room() {
 
 /// If nothing is written in place, allocated space guarantees nothing.
 #[test]
-fn a_batch_that_a_full_disk_refuses_waits_for_room() {
+fn a_batch_that_a_full_disk_refuses_waits_for_space() {
     let disk = MemoryDisk::new();
     disk.copy_on_write(true);
     let (engine, _) = open(&disk);

@@ -92,7 +92,7 @@ mod tests {
     }
 
     #[test]
-    fn lasting_delay_leaves_the_floor_and_is_then_taken_for_normal() {
+    fn permanent_delay_leaves_the_floor_and_is_then_taken_for_normal() {
         let mut rate = Rate::new(1_000);
         for _ in 0..BLAMELESS_ROUNDS {
             assert!(rate.disturbs(1_000));

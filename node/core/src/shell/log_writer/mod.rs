@@ -361,7 +361,7 @@ mod tests {
     }
 
     #[test]
-    fn a_topology_is_stored_once_the_disk_has_room() {
+    fn a_topology_is_stored_once_the_disk_has_space() {
         with_writer(async |disk, _, writer| {
             disk.set_capacity(Some(disk.used()));
             writer.store_topology(Bytes::from_static(b"any"));

@@ -316,7 +316,7 @@ fn a_change_after_a_restart_hides_below_the_cursor() {
 }
 
 #[test]
-fn an_acknowledged_write_is_only_pendings() {
+fn an_acknowledged_write_is_only_pending_proposals() {
     check(Rule::CutCountsPendings, Violation::Fresh, |w| {
         w.accept(&[A, B]);
         w.freshen(C, A);

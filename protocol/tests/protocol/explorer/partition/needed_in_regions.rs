@@ -218,7 +218,7 @@ fn move_a_home_with_pendings(w: &mut World) {
 }
 
 #[test]
-fn a_home_that_moves_has_a_write_only_as_pendings() {
+fn a_home_that_moves_has_a_write_only_as_pending_proposals() {
     let keyspace = (TWO_REGIONS, Home(0));
     check(
         Rule::LocalReadsHeedPendings,
@@ -232,7 +232,7 @@ fn a_home_that_moves_has_a_write_only_as_pendings() {
 }
 
 #[test]
-fn a_home_that_has_moved_has_a_write_only_as_pendings() {
+fn a_home_that_has_moved_has_a_write_only_as_pending_proposals() {
     let keyspace = (TWO_REGIONS, Home(0));
     check(
         Rule::FinishNeedsRegions,

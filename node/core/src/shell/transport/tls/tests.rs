@@ -4,7 +4,7 @@ use super::*;
 use crate::shell::wall_clock::system_time;
 
 #[test]
-fn an_authority_is_stored_and_loaded_and_its_nodes_fit() {
+fn a_ca_is_stored_and_loaded_and_its_nodes_fit() {
     let made = ClusterCa::create().expect("made");
     let loaded = ClusterCa::load(made.cert_pem(), &made.key_pem()).expect("loaded");
     let cert = loaded
@@ -92,7 +92,7 @@ fn the_expiry_is_read_in_both_forms_of_dates() {
 }
 
 #[test]
-fn certificates_end_in_time_and_not_after_their_authority() {
+fn certificates_expire_in_time_and_not_after_their_ca() {
     const DAY: u64 = 86_400_000;
     let expiry = |ca: &ClusterCa| {
         let cert = ca.issue_node(NodeId(7), &[]).expect("issued");
@@ -135,7 +135,7 @@ fn certificates_end_in_time_and_not_after_their_authority() {
 }
 
 #[test]
-fn a_file_with_two_authorities_trusts_both() {
+fn a_file_with_two_cas_trusts_both() {
     let (old, new) = (
         ClusterCa::create().expect("made"),
         ClusterCa::create().expect("made"),
@@ -212,7 +212,7 @@ fn a_renewed_certificate_is_valid_as_early_as_its_issuer() {
 }
 
 #[test]
-fn certificates_of_another_authority_are_renewed_unless_made_by_hand() {
+fn certificates_of_another_ca_are_renewed_unless_made_by_hand() {
     let [old, new] = [(); 2].map(|()| ClusterCa::create().expect("made"));
     let [old_issuer, new_issuer] = [&old, &new].map(|ca| ca.delegate().expect("made"));
     let due = |issuer: &ClusterCa, by: &ClusterCa| {

@@ -242,7 +242,7 @@ fn a_first_replica_that_is_stuck_holds_its_region_back_for_a_minute() {
 }
 
 #[test]
-fn replicas_that_are_level_go_on_showing_their_roots_when_a_far_one_returns() {
+fn replicas_that_are_in_sync_keep_showing_their_roots_when_a_far_one_returns() {
     let mut net = upgraded();
     missed_writes(&mut net, 8);
     let withheld = Rc::new(Cell::new(0));
