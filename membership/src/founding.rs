@@ -30,7 +30,7 @@ pub struct Founders {
     pub partitioning: Partitioning,
 }
 
-/// Why a list of founders cannot found a cluster.
+/// Why a list of founders cannot bootstrap a cluster.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum FoundingError {
     /// The list is empty.
@@ -85,7 +85,7 @@ impl Founders {
     /// Maximum length of names, regions, zones and addresses, in bytes.
     pub const MAX_TEXT: usize = 255;
 
-    /// Checks that the list can found a cluster.
+    /// Checks that the list can bootstrap a cluster.
     pub fn validate(&self) -> Result<(), FoundingError> {
         if self.members.is_empty() {
             return Err(FoundingError::NoFounders);

@@ -49,7 +49,7 @@ pub enum RollConflict {
         /// The other founder.
         founder: NodeId,
     },
-    /// A founder would found the cluster at an older version.
+    /// A founder would bootstrap the cluster at an older version.
     #[error(
         "founder {founder} runs an older release, and a new cluster begins at the newest version: start all founders with the same one"
     )]

@@ -151,7 +151,7 @@ impl Rights {
             .map(|(keyspace, right)| format!("{SCHEME}{keyspace}:{right}"))
     }
 
-    /// Reads the rights from a certificate in DER. One that names none may do everything.
+    /// Reads the rights from a certificate in DER. One without any is a cluster admin's.
     pub fn of_certificate(der: &[u8]) -> Self {
         let der = CertificateDer::from(der);
         let Ok(certificate) = EndEntityCert::try_from(&der) else {

@@ -1,5 +1,4 @@
-//! The records of the keyspace `system` that clients write, if they may do everything. Only nodes
-//! write others.
+//! The records of the keyspace `system` that cluster admins write. Only nodes write others.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

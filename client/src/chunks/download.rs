@@ -150,8 +150,8 @@ impl Download {
         self
     }
 
-    /// Fetches at most this many pieces at the same time, from 1 to 16. Fewer take less memory,
-    /// and more time on a long line. The default is 4, and grows with the distance.
+    /// Fetches at most this many pieces at the same time, from 1 to 16. Fewer take less memory, and
+    /// more time on a WAN link. The default is 4, and grows with the distance.
     #[must_use]
     pub fn read_ahead(mut self, pieces: usize) -> Self {
         self.most_ahead = pieces.clamp(1, MAX_WINDOW);

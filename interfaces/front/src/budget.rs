@@ -19,7 +19,7 @@ const UNIT: usize = 1_024;
 
 /// Memory for the values of requests in flight.
 ///
-/// Transfers of large values and long lists may take hours on a slow line. They get three quarters
+/// Transfers of large values and long lists may take hours on a slow link. They get three quarters
 /// at most. The last quarter is for requests that need little. Lists, batches and ranges, which
 /// need more for a moment, may borrow half of it.
 #[derive(Clone, Debug)]

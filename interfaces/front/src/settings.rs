@@ -11,7 +11,7 @@ pub struct Settings {
     /// Whether clients connect with TLS. The interface shows the certificate with which it connects
     /// to its cluster.
     pub tls: bool,
-    /// Whether everybody may do everything. Otherwise, a client needs a token or a certificate.
+    /// Whether everybody is a cluster admin. Otherwise, a client needs a token or a certificate.
     pub is_open: bool,
     /// Maximum number of connections. A further one takes the place of one that is idle. If all are
     /// busy, it is told to come back later.

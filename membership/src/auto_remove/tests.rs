@@ -10,7 +10,7 @@ use crate::founding::tests::{founded, founders};
 const DEAD: NodeId = NodeId(1);
 const HOUR: Duration = Duration::from_secs(3_600);
 
-/// Founds a cluster with a member for each word, whose letters are its region, zone and host.
+/// Bootstraps a cluster with a member for each word, whose letters are its region, zone and host.
 fn cluster(sites: &str) -> Topology {
     let mut list = founders("removal", sites.split(' ').count() as u64);
     for (member, site) in list.members.iter_mut().zip(sites.split(' ')) {

@@ -9,7 +9,7 @@ use crate::founding::tests::founders;
 use crate::topology_codec::{TopologyError, decode_extended, encode_extended};
 use crate::{choose_keepers, impose, plan, propose};
 
-/// Founds a cluster with a member for each letter, which is its region. A `w` has the weight 0.
+/// Bootstraps a cluster with a member for each letter, which is its region. A `w` has weight 0.
 fn cluster(regions: &str) -> Topology {
     let mut list = founders("regions", regions.len() as u64);
     for (member, region) in list.members.iter_mut().zip(regions.chars()) {

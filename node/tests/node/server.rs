@@ -1,4 +1,4 @@
-//! Whole nodes over real sockets: they found a cluster, answer requests, stop and restart.
+//! Whole nodes over real sockets: they bootstrap a cluster, answer requests, stop and restart.
 
 use std::cell::Cell;
 use std::net::SocketAddr;
@@ -358,8 +358,8 @@ fn a_node_that_lost_its_directory_serves_nothing_and_ends() {
         );
         let nodes = [first, cluster.start(1).await];
         let third = cluster.start(2).await;
-        // The first node to found the cluster may be ahead of the others, and store the write only
-        // at itself.
+        // The first node to bootstrap may be ahead of the others, and store the write only at
+        // itself.
         while ask(&mut asker, &put("a", "1", Level::Quorum)).await.status != Status::Ok {}
         assert_eq!(
             value(&mut cluster.asker(2).await, "a", Level::Serial)
@@ -401,7 +401,7 @@ fn a_node_that_lost_its_directory_serves_nothing_and_ends() {
         for node in nodes {
             node.stop().await;
         }
-        // A directory of a founded cluster that lacks its topology could found the cluster anew.
+        // A member's directory that lacks its topology could bootstrap the cluster anew.
         cluster.disks[0].remove("TOPOLOGY").expect("removed");
         cluster.bind_anywhere(0);
         let config = cluster.config(0);

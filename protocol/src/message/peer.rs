@@ -232,7 +232,7 @@ pub enum PeerRequest {
     Operate(Operation),
     /// Change the topology. Nobody waits for the reply: the new topology says enough.
     Change(Change),
-    /// Found a cluster. One founder sends this to another, which replies as to a
+    /// Bootstrap a cluster. One founder sends this to another, which replies as to a
     /// [`Topology`](Self::Topology) request with epoch 0.
     Found {
         /// The id of the sender's data directory.

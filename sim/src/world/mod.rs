@@ -76,7 +76,7 @@ impl Shape {
 pub(crate) struct Setup {
     /// The addresses of the nodes, and of the spare machines after them.
     pub(crate) addresses: Vec<SocketAddr>,
-    /// The number of nodes that found the cluster.
+    /// The number of nodes that bootstrap the cluster.
     pub(crate) founders: usize,
     /// The settings of each machine.
     pub(crate) settings: Vec<Settings>,

@@ -157,7 +157,7 @@ impl Backpressure {
         }
         let rested_limit = self.rested_limit.load(Ordering::Relaxed);
         let (is_behind, limit) = if is_exempt {
-            // After a rest, exempt writes may fill half of the log's reserve before maintenance
+            // After idling, exempt writes may fill half of the log's reserve before maintenance
             // comes. The space that is kept for a flush covers that.
             (
                 false,

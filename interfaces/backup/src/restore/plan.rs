@@ -20,7 +20,7 @@ use crate::progress::Progress;
 use crate::store::Store;
 
 impl Restore {
-    /// Finds out what a restore would do. It needs a certificate that may do everything.
+    /// Finds out what a restore would do. It needs a cluster admin's certificate.
     ///
     /// # Errors
     /// Fails with [`Error::Exists`] if the cluster has one of the keyspaces, with [`Error::NoRun`]

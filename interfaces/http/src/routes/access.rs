@@ -24,7 +24,7 @@ static ALL_RIGHTS: LazyLock<Rights> = LazyLock::new(Rights::all);
 /// How the interface knows its clients.
 #[derive(Clone, Debug)]
 pub(crate) enum Access {
-    /// Everybody may do everything.
+    /// Everybody is a cluster admin.
     Open,
     /// A client needs a token or a certificate.
     Checked(TokenCache),

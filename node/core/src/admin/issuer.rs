@@ -1,7 +1,7 @@
 //! The issuer: the CA with which the cluster itself issues certificates.
 //!
 //! The operator's CA vouches for it. The cluster keeps it with its key in the keyspace `system`,
-//! which only nodes and clients read that may do everything.
+//! which only nodes and cluster admins read.
 
 use dunlin_client::{Client, Credentials, NodeId};
 use dunlin_protocol::system::ISSUER;

@@ -1,4 +1,4 @@
-//! [`Gossip`]: founds the cluster, detects failures, spreads topologies and compares clocks.
+//! [`Gossip`]: bootstraps the cluster, detects failures, spreads topologies and compares clocks.
 //!
 //! It tells the coordinator which nodes are alive, and gives it a new placement for each epoch. It
 //! never touches records.

@@ -46,7 +46,7 @@ struct Congestion {
     mtu: u16,
 }
 
-/// What tells congestion from the losses of a long line.
+/// What tells congestion from the losses of a WAN link.
 #[derive(Clone, Copy, Default)]
 struct Signs {
     shortest_round_trip: Duration,

@@ -231,8 +231,8 @@ impl ClusterCa {
         self.sign(&node_name(node), params, usages, self.end(), &key)
     }
 
-    /// Issues the certificate of a client that may do everything. It carries no node's name, so it
-    /// never passes for a node.
+    /// Issues the certificate of a cluster admin. It carries no node's name, so it never passes for
+    /// a node.
     pub fn issue_client(&self, name: &str) -> Result<CertifiedKey, TlsError> {
         self.issue_limited_client(name, &Rights::all())
     }
