@@ -22,7 +22,7 @@ use crate::time::ticks::{Ticks, end_of};
 
 /// Time between the starts of two dials to contact points.
 const STAGGER: Duration = Duration::from_millis(150);
-const PAUSE: Duration = Duration::from_millis(100);
+const BACKOFF: Duration = Duration::from_millis(100);
 /// How long a client waits for contact points that the first topology does not explain.
 const SECOND_OPINION: Duration = Duration::from_millis(750);
 
@@ -58,12 +58,12 @@ pub(crate) async fn connect(
         }
         // The first round had the most time, so its error explains the most.
         let error = first.take().unwrap_or(error);
-        if Instant::now() + PAUSE >= deadline {
+        if Instant::now() + BACKOFF >= deadline {
             return Err(error);
         }
         first = Some(error);
         // A cluster that is starting or healing may answer soon.
-        tokio::time::sleep(PAUSE).await;
+        tokio::time::sleep(BACKOFF).await;
     };
     let core = Core::new(options, dialer, session, ticks, seed, connection, topology);
     core.find_region().await;

@@ -35,7 +35,7 @@ const PACE: Duration = Duration::from_micros(5);
 /// The number of doubtful keys from which they are looked at again before the comparison continues.
 const MAX_DOUBTFUL: usize = 16_384;
 /// The backoff before each further look. Together they outlast the settling of an abandoned write.
-const PAUSES: [Duration; 4] = [
+const BACKOFFS: [Duration; 4] = [
     Duration::from_millis(100),
     Duration::from_secs(1),
     Duration::from_secs(2),
@@ -270,7 +270,7 @@ impl Client {
 
     /// Looks at doubtful keys again, and keeps those that differ.
     async fn resolve(&self, doubtful: &mut Vec<(Unit, Doubts)>) -> Result<(), Error> {
-        for pause in PAUSES {
+        for pause in BACKOFFS {
             if doubtful.is_empty() {
                 break;
             }

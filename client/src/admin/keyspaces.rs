@@ -19,7 +19,7 @@ use crate::task::Task;
 use crate::time::ticks::end_of;
 
 /// Delay between two looks at the topology.
-const PAUSE: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// How long a near node may take to say what it holds.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
 /// The length from which an upload first asks all nodes how much its keyspace holds.
@@ -483,7 +483,7 @@ impl Client {
                 self.await_epoch(topology.epoch, deadline).await;
                 break;
             }
-            sleep(PAUSE).await;
+            sleep(POLL_INTERVAL).await;
         }
         Ok(())
     }
@@ -500,7 +500,7 @@ impl Client {
                     && status.epoch < epoch
                     && Instant::now() < deadline
                 {
-                    sleep(PAUSE).await;
+                    sleep(POLL_INTERVAL).await;
                 }
             }));
         }

@@ -15,7 +15,7 @@ use crate::error::Error;
 use crate::task::boxed;
 
 /// Delay before the replicas are asked again.
-const PAUSE: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// A replica that has not answered for this long is away.
 const AWAY_AFTER: Duration = Duration::from_secs(5);
 
@@ -154,7 +154,7 @@ impl Client {
                     counts: Default::default(),
                 });
             }
-            sleep(PAUSE).await;
+            sleep(POLL_INTERVAL).await;
         }
     }
 
@@ -277,7 +277,7 @@ mod tests {
                 (RepairStatus::default(), BTreeSet::from([lag.keyspace]));
             (status.is_on, status.keyspaces, status.jobs) =
                 (true, vec![lag.clone()], vec![(job, 0, 1)]);
-            cross_off(NodeId(1), &status, PAUSE, &mut wanted).expect("nobody is away");
+            cross_off(NodeId(1), &status, POLL_INTERVAL, &mut wanted).expect("nobody is away");
             assert_eq!(wanted.len(), 1);
         }
     }

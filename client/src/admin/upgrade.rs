@@ -13,7 +13,7 @@ use crate::task::boxed;
 use crate::time::ticks::end_of;
 
 /// Delay before the members are asked again.
-const PAUSE: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// How far an upgrade of the cluster is.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -100,10 +100,10 @@ impl Client {
             if status.is_finished() {
                 // So that what the caller does next finds all members ready for it.
                 let is_told = status.answers().all(|(_, m)| m.cluster >= status.version);
-                if is_told || left() <= PAUSE {
+                if is_told || left() <= POLL_INTERVAL {
                     return Ok(status.version);
                 }
-                sleep(PAUSE).await;
+                sleep(POLL_INTERVAL).await;
                 continue;
             }
             let obstacles = status.obstacles();
@@ -129,15 +129,15 @@ impl Client {
                         // There may be a new member, which has to be locked first.
                         Err(error) if error.status() == Status::StaleEpoch => error,
                         Err(error) => return Err(error),
-                        Ok(_) if left() <= PAUSE => return Ok(version.0),
+                        Ok(_) if left() <= POLL_INTERVAL => return Ok(version.0),
                         Ok(_) => continue,
                     }
                 }
             };
-            if left() <= PAUSE {
+            if left() <= POLL_INTERVAL {
                 return Err(failure);
             }
-            sleep(PAUSE).await;
+            sleep(POLL_INTERVAL).await;
         }
     }
 

@@ -32,7 +32,7 @@ use crate::time::ticks::end_of;
 use crate::value::{FromBytes, IntoBytes};
 
 /// Backoff before a change is sent again in the same epoch.
-const PAUSE: Duration = Duration::from_millis(20);
+const BACKOFF: Duration = Duration::from_millis(20);
 
 /// A client of one cluster.
 ///
@@ -427,10 +427,10 @@ impl Client {
             let request = request(topology.epoch);
             let left = deadline.saturating_duration_since(Instant::now());
             match self.administer(request, nodes, left).await {
-                Err(error) if error.status() == Status::StaleEpoch && left > 4 * PAUSE => {
+                Err(error) if error.status() == Status::StaleEpoch && left > 4 * BACKOFF => {
                     if self.refresh_topology().await?.epoch == topology.epoch {
                         // The node that was asked has yet to hear of the newer one.
-                        sleep(PAUSE).await;
+                        sleep(BACKOFF).await;
                     }
                 }
                 ended => return ended.map(drop),

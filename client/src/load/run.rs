@@ -24,7 +24,7 @@ use crate::task::boxed;
 const SECOND: Duration = Duration::from_secs(1);
 /// Backoff of a client after a failure. Without it, a store that refuses at once would be asked in
 /// a tight loop.
-const PAUSE: Duration = Duration::from_millis(5);
+const BACKOFF: Duration = Duration::from_millis(5);
 /// Number of keys that are stored at the same time before the measurement, unless the plan has
 /// more clients.
 const LOADERS: u64 = 64;
@@ -305,7 +305,7 @@ async fn store_key<S: Store>(
             }) => return Ok(version),
             Err(_) if tries < TRIES => {
                 tries += 1;
-                sleep(PAUSE * 10).await;
+                sleep(BACKOFF * 10).await;
             }
             Err(Failed { status, .. }) => return Err(PrepareError { status }),
         }
@@ -343,7 +343,7 @@ impl<S: Store> Shared<S> {
                 let pause = if failed.current.is_some() {
                     Duration::ZERO
                 } else {
-                    PAUSE
+                    BACKOFF
                 };
                 self.meter().fail(client, failed.status, pause, now);
                 pause

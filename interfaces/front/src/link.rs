@@ -22,7 +22,7 @@ use crate::metrics::Sources;
 use crate::refusal::{Error, authorize, refusal};
 
 /// Backoff after a failed connection.
-const PAUSE: Duration = Duration::from_millis(100);
+const BACKOFF: Duration = Duration::from_millis(100);
 /// How often the credentials are checked for changes.
 const PERIOD: Duration = Duration::from_secs(10);
 
@@ -208,7 +208,7 @@ impl Link {
         self.demand();
         let end = Instant::now() + CONNECT_TIMEOUT;
         while self.client().is_err() && Instant::now() < end {
-            tokio::time::sleep(PAUSE / 20).await;
+            tokio::time::sleep(BACKOFF / 20).await;
         }
     }
 
@@ -287,7 +287,7 @@ impl Link {
                 }
             }
             let pause = if is_wanted && !is_connected {
-                PAUSE
+                BACKOFF
             } else {
                 PERIOD
             };

@@ -27,7 +27,7 @@ const WAIT: Duration = Duration::from_secs(10);
 /// Backoff before a replica that has failed is asked again.
 const AFTER_FAILURE: Duration = Duration::from_secs(1);
 /// Delay while a watermark or a quota has to advance.
-const PAUSE: Duration = Duration::from_millis(200);
+const BACKOFF: Duration = Duration::from_millis(200);
 /// A watch leaves a replica whose watermark is older than this for so long. It may be cut off.
 const MAX_LAG: Duration = Duration::from_secs(15);
 /// How long a pass waits for the watermark of one replica.
@@ -288,7 +288,7 @@ impl Feed {
                     self.groups.retain(|it| !it.partitions.is_empty());
                     return Err(got);
                 }
-                wake_at = Some(now + PAUSE);
+                wake_at = Some(now + BACKOFF);
             }
         }
         // A pass stays with one node for as long as it can.
@@ -472,7 +472,7 @@ impl Feed {
                 self.change(node, &refused, failed(Cause::Refused));
                 self.change(node, &stale, |it| {
                     if now < it.healthy_at + CATCH_UP_TIMEOUT {
-                        it.paused_until = now + PAUSE
+                        it.paused_until = now + BACKOFF
                     } else {
                         failed(Cause::Refused)(it)
                     }
@@ -496,7 +496,7 @@ impl Feed {
                 }
                 match error.status() {
                     Status::TooManyRequests => {
-                        self.change(node, &all, |it| it.paused_until = now + PAUSE);
+                        self.change(node, &all, |it| it.paused_until = now + BACKOFF);
                     }
                     status if cause == Cause::Refused && status.is_permanent() => {
                         self.release(node);

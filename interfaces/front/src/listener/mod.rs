@@ -30,7 +30,7 @@ pub use connection_limits::Slot;
 pub use protocol::Protocol;
 
 /// Backoff after a failed `accept`, which usually means that the process has no descriptors left.
-const PAUSE: Duration = Duration::from_millis(50);
+const BACKOFF: Duration = Duration::from_millis(50);
 /// Minimum number of connections that may wait to be accepted.
 const LEAST_BACKLOG: usize = 1_024;
 
@@ -236,7 +236,7 @@ impl Acceptor {
                 Ok(accepted) => accepted,
                 Err(error) => {
                     tracing::warn!(%error, protocol = self.protocol.name, "cannot accept a connection");
-                    tokio::time::sleep(PAUSE).await;
+                    tokio::time::sleep(BACKOFF).await;
                     continue;
                 }
             };

@@ -29,7 +29,7 @@ const AUDIT_TIMEOUT: Duration = Duration::from_millis(100);
 /// How long a process that ends waits for a reader that takes nothing.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(3);
 /// Backoff before another write to a full pipe that somebody has made non-blocking.
-const PAUSE: Duration = Duration::from_millis(10);
+const BACKOFF: Duration = Duration::from_millis(10);
 
 static STDOUT: OnceLock<Spool> = OnceLock::new();
 static STDERR: OnceLock<Spool> = OnceLock::new();
@@ -283,7 +283,7 @@ fn write_all(sink: &mut impl Write, mut bytes: &[u8]) -> bool {
         match sink.write(bytes) {
             Ok(written @ 1..) => bytes = &bytes[written..],
             Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
-            Err(error) if error.kind() == io::ErrorKind::WouldBlock => std::thread::sleep(PAUSE),
+            Err(error) if error.kind() == io::ErrorKind::WouldBlock => std::thread::sleep(BACKOFF),
             Ok(0) | Err(_) => return false,
         }
     }

@@ -9,7 +9,7 @@ use super::{BOUNDED, QUORUM, REGIONS, SERIAL, Work, measure};
 use crate::cluster::{Net, Result};
 
 /// Delay between two operations of a client.
-const PAUSE: Duration = Duration::from_millis(100);
+const BACKOFF: Duration = Duration::from_millis(100);
 /// How many keys a client uses in turn, unless it puts: then each one is new.
 const KEYS: usize = 4;
 /// How long a change of the members may take.
@@ -181,7 +181,7 @@ async fn load(
             Ok(Err(_)) => {}
             Err(_) => break,
         }
-        net.sleep(PAUSE).await;
+        net.sleep(BACKOFF).await;
         if net.elapsed() - start >= end {
             break;
         }
@@ -211,7 +211,7 @@ async fn leave(net: &Net, client: &Client) -> Result<Duration> {
         .change_members(Change::Leave(node), CHANGE_TIMEOUT)
         .await?;
     while net.elapsed() - began < CHANGE_TIMEOUT {
-        net.sleep(PAUSE).await;
+        net.sleep(BACKOFF).await;
         let topology = client.refresh_topology().await?;
         let keyspaces = topology.keyspaces.iter().filter(|it| it.name != REGIONS[0]);
         let assignments = keyspaces.map(|it| &topology.assignments[usize::from(it.assignment)]);

@@ -33,7 +33,7 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 /// How many round trips more a replica in another region has. The connection may start slowly.
 const TIMEOUT_TRIPS: u32 = 32;
 /// The backoff before the region is asked again for a chunk that is on its way there.
-const PAUSE: Duration = Duration::from_millis(100);
+const BACKOFF: Duration = Duration::from_millis(100);
 /// How long each earlier replica of the region has to get a chunk, beside [`TIMEOUT_TRIPS`].
 const NEIGHBOUR_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long nobody waits for a replica that has not got one in that time.
@@ -197,7 +197,7 @@ impl ChunkFetcher {
     fn fetch_from_next(&mut self, mut fetch: Fetch, cx: &mut JobContext<'_, '_>) {
         let id = RequestId::new(cx.dispatch.allocate(OWNER), 0);
         if fetch.near.is_empty() && !cx.is_remote(fetch.from) && self.is_coming(&fetch, cx) {
-            let at = cx.now.tick + PAUSE;
+            let at = cx.now.tick + BACKOFF;
             cx.dispatch.set_timer(at, id.number());
             self.fetches.insert(id, fetch);
             return;
@@ -232,7 +232,7 @@ impl ChunkFetcher {
             NEIGHBOUR_TIMEOUT + round_trip * TIMEOUT_TRIPS,
         );
         let last = self.uploads.get(&fetch.chunk.upload);
-        if last.is_some_and(|at| now.since(*at) < PAUSE + round_trip * ARRIVAL_TRIPS) {
+        if last.is_some_and(|at| now.since(*at) < BACKOFF + round_trip * ARRIVAL_TRIPS) {
             return true;
         }
         self.distrusted.retain(|_, at| now.since(*at) < DISTRUST);

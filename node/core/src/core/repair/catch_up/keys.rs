@@ -21,7 +21,7 @@ use crate::core::replica::{JobRead, JobWork};
 use crate::core::throttle::{Lane, without_recent};
 
 /// Backoff before a key is retried. Its chunks may be on their way, or its proposer at work.
-pub(super) const PAUSE: Duration = Duration::from_millis(500);
+pub(super) const BACKOFF: Duration = Duration::from_millis(500);
 /// The time between the retries of keys that were refused together.
 const RETRY_SPACING: Duration = Duration::from_millis(5);
 /// How often a key is tried again before its list continues without it.
@@ -217,7 +217,7 @@ impl CatchUp {
             }) => {
                 // Keys that come back together would be refused together again.
                 let spread = RETRY_SPACING * self.fetches.len().min(MAX_OPEN_KEYS) as u32;
-                self.retry(number, key, PAUSE + spread, cx);
+                self.retry(number, key, BACKOFF + spread, cx);
                 return 0;
             }
             // The deletions after it may free space.
@@ -281,7 +281,7 @@ impl CatchUp {
             self.fetches.insert((cx.now.tick, number, key));
         } else if open.retries == 0 {
             // A proposer may be at work on it.
-            self.retry(number, key, PAUSE, cx);
+            self.retry(number, key, BACKOFF, cx);
         } else {
             open.step = Step::Settling;
             let id = self

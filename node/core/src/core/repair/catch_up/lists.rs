@@ -42,7 +42,7 @@ const LONG_AFTER: Duration = Duration::from_secs(10);
 /// leave the rounds.
 const WITHHELD_AFTER: Duration = Duration::from_secs(2);
 /// The backoff after a list has failed.
-const FIRST_PAUSE: Duration = Duration::from_millis(500);
+const FIRST_BACKOFF: Duration = Duration::from_millis(500);
 /// How often further failures double that backoff.
 const DOUBLINGS: u32 = 6;
 /// The same on a full disk, where each list fetches all missing records only to find deletions.
@@ -515,7 +515,7 @@ impl CatchUp {
             } else {
                 DOUBLINGS
             };
-            cursor.retry_at = now + FIRST_PAUSE * (1 << cursor.failures.min(most));
+            cursor.retry_at = now + FIRST_BACKOFF * (1 << cursor.failures.min(most));
             cursor.failures += 1;
         }
         if is_whole || !list.has_failed && cx.has_version(Version::GROUPS) {

@@ -493,7 +493,7 @@ impl Job for CatchUp {
             if super::settling::is_settled(&outcome) {
                 self.retry(number, key, Duration::ZERO, cx)
             } else {
-                self.retry(number, key, keys::PAUSE, cx)
+                self.retry(number, key, keys::BACKOFF, cx)
             }
             self.pump(cx);
         }

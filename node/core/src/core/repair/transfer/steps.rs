@@ -26,8 +26,8 @@ const HASHED_KEY_BYTES: usize = 50;
 /// What a digest may read for each of its keys, in bytes. With longer keys, it covers fewer.
 const DIGEST_KEY_BYTES: u32 = 128;
 /// Backoff before something that was refused is tried again.
-const PAUSE: Duration = Duration::from_secs(1);
-/// The shortest backoff after a replica was overloaded. It doubles up to [`PAUSE`].
+const BACKOFF: Duration = Duration::from_secs(1);
+/// The shortest backoff after a replica was overloaded. It doubles up to [`BACKOFF`].
 const FIRST_BACKOFF: Duration = Duration::from_millis(20);
 
 /// Earlier releases build a view of each key that they hash.
@@ -81,7 +81,7 @@ impl Transfers {
                 self.queue.forget(number, cx.throttle);
                 self.settling.retain(|_, (copy, _)| *copy != number);
                 self.failed.insert(number);
-                self.set_copy_timer(number, cx.now.tick + PAUSE, cx);
+                self.set_copy_timer(number, cx.now.tick + BACKOFF, cx);
             }
         }
     }
@@ -309,7 +309,7 @@ impl Transfers {
                 .since(*flight.busy_since.get_or_insert(cx.now.tick))
             && waited < REPLY_TIMEOUT
         {
-            return self.retry_after(waited.clamp(FIRST_BACKOFF, PAUSE), number, effect, cx);
+            return self.retry_after(waited.clamp(FIRST_BACKOFF, BACKOFF), number, effect, cx);
         }
         match (effect, reply) {
             (effect @ CopyEffect::Blocks { .. }, reply) => {
@@ -401,7 +401,7 @@ impl Transfers {
 
     /// Tries something again later.
     pub(super) fn pause_copy(&mut self, number: u64, effect: CopyEffect, cx: &mut Context<'_>) {
-        self.retry_after(PAUSE, number, effect, cx);
+        self.retry_after(BACKOFF, number, effect, cx);
     }
 
     fn retry_after(
@@ -431,7 +431,7 @@ impl Transfers {
     /// not answer.
     pub(super) fn copy_timeout(&mut self, number: u64, cx: &mut JobContext<'_, '_>) {
         if self.failed.contains(&number) && !self.has_capacity() {
-            return self.set_copy_timer(number, cx.now.tick + PAUSE, cx);
+            return self.set_copy_timer(number, cx.now.tick + BACKOFF, cx);
         }
         let Some(flight) = self.running.get_mut(&number) else {
             return;
