@@ -1,4 +1,4 @@
-//! Random pauses between rounds, so that competing proposers do not reject each other again and
+//! Random backoffs between rounds, so that competing proposers do not reject each other again and
 //! again.
 
 use std::time::Duration;
@@ -9,8 +9,8 @@ const BASE: Duration = Duration::from_millis(2);
 const LONGEST: Duration = Duration::from_millis(100);
 const SHORTEST: Duration = Duration::from_micros(500);
 
-/// A sequence of random pauses. Their range doubles with each failed round. The same seed gives the
-/// same sequence.
+/// A sequence of random backoffs. Their range doubles with each failed round. The same seed gives
+/// the same sequence.
 #[derive(Clone, Debug)]
 pub(crate) struct Backoff {
     random: SplitMix,
@@ -25,13 +25,13 @@ impl Backoff {
         }
     }
 
-    /// Notes a success. The next pauses are short again.
+    /// Notes a success. The next backoffs are short again.
     pub(crate) fn reset(&mut self) {
         self.failures = 0;
     }
 
-    /// Returns the pause after one more failure. `round_trip` is the usual one to a quorum. Where
-    /// that is long, shorter pauses would hardly keep two proposers apart.
+    /// Returns the backoff after one more failure. `round_trip` is the usual one to a quorum. Where
+    /// that is long, shorter backoffs would hardly keep two proposers apart.
     pub(crate) fn next(&mut self, round_trip: Duration) -> Duration {
         self.failures = self.failures.saturating_add(1);
         let (base, longest) = if round_trip * 2 > LONGEST {

@@ -25,7 +25,7 @@ pub struct Config {
     pub batch: usize,
     /// How long the proposer itself remembers operations that the record has forgotten.
     pub memory: Duration,
-    /// Operations that can no longer be under way by these times leave the lineage.
+    /// Operations that can no longer be in flight by these times leave the lineage.
     pub times: Times,
     /// How long a round waits for a quorum before the proposer tries again with a higher ballot.
     /// It waits at least three [round trips](crate::Proposer::set_round_trips).

@@ -62,7 +62,7 @@ impl Fingerprint {
         (stamp.hlc() == 0 && !stamp.is_zero()).then_some(Self(stamp.origin()))
     }
 
-    /// Returns the fingerprint as a stamp with the time 0, which is below all that clocks draw.
+    /// Returns the fingerprint as a stamp with the time 0, which is below all that clocks generate.
     pub(crate) fn to_stamp(self) -> Stamp {
         Stamp::from_hlc(0, self.0)
     }

@@ -183,7 +183,7 @@ mod tests {
     }
 
     #[test]
-    fn fingerprints_travel_beside_their_operations_as_far_as_there_is_room() {
+    fn fingerprints_travel_beside_their_operations_as_far_as_they_fit() {
         let fingerprint = |bits| Fingerprint::in_stamp(Stamp::from_hlc(0, bits)).expect("no time");
         let mut lineage = Lineage::default();
         for op in [100, 200, 300] {

@@ -94,7 +94,7 @@ impl Memory {
         now: Millis,
     ) -> (Vec<Ancestor>, Stamp) {
         self.last = stamp;
-        // The lineage must keep operations that may still be under way on other nodes, whose clocks
+        // The lineage must keep operations that may still be in flight on other nodes, whose clocks
         // may be behind.
         let times = &config.times;
         let oldest = now.minus(times.op_lifetime + 2 * times.max_clock_skew);

@@ -20,7 +20,7 @@ use crate::lineage::Lineage;
 /// docs/protocol.md.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Rule {
-    /// P2 looks at pendings.
+    /// P2 looks at pending proposals.
     Pendings,
     /// P2 judges `stable`.
     Stable,
@@ -181,7 +181,7 @@ pub(crate) fn bend_lineage(
     }
 }
 
-/// What a schedule draws from. A seed names one schedule for ever.
+/// What a schedule is generated from. A seed names one schedule for ever.
 #[derive(Clone, Debug)]
 struct Random(SplitMix);
 

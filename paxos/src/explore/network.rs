@@ -1,4 +1,4 @@
-//! `Network`: the replicas of a schedule, and the messages under way.
+//! `Network`: the replicas of a schedule, and the messages in flight.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -11,7 +11,7 @@ use dunlin_protocol::{Answer, Ballot, Content, Millis, Record, Stamp, Status, Ti
 
 use super::Random;
 
-/// A request under way from a machine to a replica.
+/// A request in flight from a machine to a replica.
 #[derive(Clone, Debug)]
 pub(super) struct Request {
     pub(super) machine: usize,
@@ -23,7 +23,7 @@ pub(super) struct Request {
     slow: bool,
 }
 
-/// An answer under way.
+/// An answer in flight.
 #[derive(Clone, Debug)]
 pub(super) struct Reply {
     pub(super) machine: usize,
@@ -45,7 +45,7 @@ pub(super) struct Faults {
     pub(super) refused: usize,
 }
 
-/// The replicas of a schedule, and the messages under way.
+/// The replicas of a schedule, and the messages in flight.
 #[derive(Debug)]
 pub(super) struct Network {
     registers: Vec<Register<usize>>,
@@ -107,7 +107,7 @@ impl Network {
         });
     }
 
-    /// Whether a message stays under way although it was chosen. Dozens of others may overtake a
+    /// Whether a message stays in flight although it was chosen. Dozens of others may overtake a
     /// slow one.
     pub(super) fn is_held(
         &self,
@@ -137,7 +137,7 @@ impl Network {
         place.map(|&place| &self.records[place])
     }
 
-    /// Delivers a request, or loses it, or delivers it and keeps a copy under way.
+    /// Delivers a request, or loses it, or delivers it and keeps a copy in flight.
     pub(super) fn deliver_request(&mut self, at: usize, wall: Millis, random: &mut Random) {
         let mut request = self.requests.swap_remove(at);
         let faults = self.faults;

@@ -108,7 +108,7 @@ impl Proposer {
     }
 
     /// Stops committing, because the next round begins. Replicas that have not answered the Accept
-    /// get their Commit now, before the next Accept replaces their pending.
+    /// get their Commit now, before the next Accept replaces their pending proposal.
     pub(super) fn interrupt_commit(&mut self, cx: &Context<'_>) {
         self.send_deferred_commits(cx);
         let State::Rest(Some(commit)) = &mut self.state else {
@@ -122,8 +122,8 @@ impl Proposer {
         }
     }
 
-    /// Waits for operations. If the last rounds decided nothing, this goes on with the Commits that
-    /// they interrupted and that operations wait for.
+    /// Waits for operations. If the last rounds decided nothing, this continues with the Commits
+    /// that they interrupted and that operations wait for.
     pub(super) fn rest(&mut self, cx: &Context<'_>) {
         self.state = State::Rest(None);
         let (Some(mut commit), Some(last)) = (self.interrupted.take(), self.owed.last()) else {
@@ -200,7 +200,7 @@ impl Proposer {
 
     /// Counts a replica that has carried out the Commit of this round, and answers the operations
     /// that waited for it. A later record of this proposer does as well as the one that they made,
-    /// because it follows that one. An Accept does not: reads below a quorum leave pendings out.
+    /// because it follows that one. An Accept does not: reads below a quorum omit pending ones.
     fn pay(&mut self, replica: usize, round: u32) {
         let is_paid = |item: &mut Item| {
             if item.accept_round < round {

@@ -64,8 +64,8 @@ impl Proposer {
             self.turns.note_contest(now, 2 * self.longest_hold());
         }
         let is_hot = self.turns.is_hot(now, self.config.turns_after);
-        let goes_on = has_rival || !has_winner && self.turns.open.is_some();
-        if !(is_hot && goes_on && record.head.is_live(cx.now.wall)) {
+        let continues = has_rival || !has_winner && self.turns.open.is_some();
+        if !(is_hot && continues && record.head.is_live(cx.now.wall)) {
             self.end_turns(cx, &record);
             return None;
         }
@@ -162,7 +162,7 @@ impl Proposer {
 
     /// T2: answers an operation that was held back. A loser learns of the record that was chosen
     /// last, if that fails its condition, too. The Accept of this record left after the loser had
-    /// arrived, so the key held it while the loser was under way.
+    /// arrived, so the key held it while the loser was in flight.
     fn tell(&mut self, cx: &Context<'_>, mut item: Item, record: &RecordView) {
         if item.has_lost() {
             let newer = self.failure(cx, &item, record);

@@ -60,10 +60,10 @@ impl Proposer {
         self.evaluate(cx, found);
     }
 
-    /// Goes on with the ballot that a quorum promised with the last decision (1.7). Only a quorum
+    /// Continues with the ballot that a quorum promised with the last decision (1.7). Only a quorum
     /// that accepts at this ballot proves that nothing was decided since, so the record is not
     /// stable.
-    pub(super) fn go_on(&mut self, cx: &mut Context<'_>, next: Next) {
+    pub(super) fn reuse_ballot(&mut self, cx: &mut Context<'_>, next: Next) {
         Mark::OneRoundTrip.meet();
         self.ballot = next.ballot;
         (self.has_prepared, self.is_outbid) = (false, false);

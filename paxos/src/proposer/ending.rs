@@ -86,8 +86,8 @@ impl Proposer {
             .unwrap_or_default()
     }
 
-    /// Whether it pauses because another proposer has outbid a round that began with a Prepare, or
-    /// soon after the last decision. So both work on the key at this moment.
+    /// Whether it backs off because another proposer has outbid a round that began with a Prepare,
+    /// or soon after the last decision. So both work on the key at this moment.
     pub fn is_outbid(&self) -> bool {
         self.is_outbid && matches!(self.state, State::BackOff)
     }

@@ -111,8 +111,8 @@ impl Proposer {
             return self.prepare(cx);
         }
         self.gather();
-        let drawn = self.draw_past(cx, self.ballot_floor());
-        let Some(ballot) = drawn.ok().and_then(Ballot::to_fast) else {
+        let generated = self.draw_past(cx, self.ballot_floor());
+        let Some(ballot) = generated.ok().and_then(Ballot::to_fast) else {
             return self.prepare(cx);
         };
         self.ballot = ballot;

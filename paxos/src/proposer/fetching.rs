@@ -22,7 +22,7 @@ impl Proposer {
     }
 
     /// Asks the next replica that showed the record. If none is left, the record was overwritten,
-    /// and the proposer starts again. But if this node has no room for the record, the proposer
+    /// and the proposer starts again. But if this node has no capacity for the record, the proposer
     /// gives up: asking again would only add to the load.
     pub(super) fn fetch_next(&mut self, cx: &mut Context<'_>) {
         let State::Fetch {
@@ -50,7 +50,7 @@ impl Proposer {
         self.send(replica, RegisterRequest::Read { want: Want::ALL });
     }
 
-    /// Goes on with what a replica showed, or asks the next one if parts are still missing.
+    /// Continues with what a replica showed, or asks the next one if parts are still missing.
     pub(super) fn fetched(&mut self, cx: &mut Context<'_>, replica: usize, view: &View) {
         if let State::Fetch { found, .. } = &mut self.state {
             found.add(replica, view);

@@ -74,7 +74,7 @@ pub struct Proposer {
     has_prepared: bool,
     /// When the last proposal was chosen.
     chosen_at: Tick,
-    /// Whether the ballot was rejected although it is recent, and no other one is drawn yet.
+    /// Whether the ballot was rejected although it is recent, and no other one is generated yet.
     is_outbid: bool,
     backoff: Backoff,
     /// How many rounds timed out since the last decision. Each doubles the timeout of the next, or
@@ -197,8 +197,8 @@ impl Proposer {
         self.nearest = replica;
     }
 
-    /// Sets the usual round trips to a quorum and to the farthest replica. Timeouts and pauses grow
-    /// with them.
+    /// Sets the usual round trips to a quorum and to the farthest replica. Timeouts and backoffs
+    /// grow with them.
     pub fn set_round_trips(&mut self, quorum: Duration, farthest: Duration) {
         self.round_trips = (quorum, farthest);
     }
@@ -435,7 +435,7 @@ impl Proposer {
         match (self.next.take(), self.local.take()) {
             (Some(next), _) if cx.now.wall < next.until => {
                 self.gather();
-                self.go_on(cx, next);
+                self.reuse_ballot(cx, next);
             }
             (_, Some(local)) => self.guess(cx, local),
             _ => self.prepare(cx),
@@ -491,7 +491,7 @@ impl Proposer {
         if self.broken == Some(Rule::NextOnce)
             && let Some(next) = self.next.take()
         {
-            return self.go_on(cx, next);
+            return self.reuse_ballot(cx, next);
         }
         let ballot = match self.draw_past(cx, self.ballot_floor()) {
             Ok(ballot) => ballot,
@@ -518,7 +518,7 @@ impl Proposer {
         }
     }
 
-    /// Draws a stamp above `floor`.
+    /// Generates a stamp above `floor`.
     fn draw_past(&self, cx: &mut Context<'_>, floor: Stamp) -> Result<Stamp, DrawError> {
         if self.has_successors {
             cx.clock.draw_past(floor, cx.now.wall)
@@ -545,7 +545,7 @@ impl Proposer {
         self.try_again(cx);
     }
 
-    /// Begins the next round after a pause, or at once if all operations of this one have ended.
+    /// Begins the next round after a backoff, or at once if all operations of this one have ended.
     fn try_again(&mut self, cx: &mut Context<'_>) {
         self.answer_held();
         self.leave_accept();

@@ -21,12 +21,12 @@ pub(super) enum State {
         found: Found,
         /// Replicas that showed the record and were not asked for it yet.
         holders: Vec<usize>,
-        /// Whether this node had no room for an answer.
+        /// Whether this node had no capacity for an answer.
         is_overloaded: bool,
     },
     /// A quorum that accepts the record.
     Accept { record: Record, next: Ballot },
-    /// The end of a pause before the next ballot.
+    /// The end of a backoff before the next ballot.
     BackOff,
 }
 

@@ -91,13 +91,13 @@ impl Turns {
     }
 
     /// Takes the loser that gets a turn until this time: the one that has waited longest. If some
-    /// cannot wait for the next turn, one of them is drawn. Otherwise those with the least time,
+    /// cannot wait for the next turn, one of them is picked. Otherwise those with the least time,
     /// which are the far ones, would never reach the front of a long line.
     pub(super) fn next_loser(&mut self, until: Tick) -> Option<Item> {
         let places = self.line.iter().enumerate();
         let urgent = places.filter(|(_, item)| item.held_until < Some(until));
-        let drawn = urgent.min_by_key(|(_, item)| SplitMix::new(item.number ^ until.0).draw());
-        self.line.remove(drawn.map_or(0, |(at, _)| at))
+        let picked = urgent.min_by_key(|(_, item)| SplitMix::new(item.number ^ until.0).draw());
+        self.line.remove(picked.map_or(0, |(at, _)| at))
     }
 
     pub(super) fn take_winners(&mut self) -> Vec<Item> {

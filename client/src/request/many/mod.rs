@@ -78,10 +78,10 @@ pub struct GetMany<'a> {
 
 /// Makes many writes. Await it to get all results, or take them one by one.
 ///
-/// The results come in the order of the writes. **Each write succeeds or fails by itself**: this is
-/// no transaction. Plain puts and deletes travel in batches, up to 512 at a time, and other writes
-/// singly, up to 64 at a time. If a batch is lost, all its writes are retried at once. So writes of
-/// the same key may take effect in any order.
+/// The results come in the order of the writes. **Each write succeeds or fails independently**:
+/// this is no transaction. Plain puts and deletes travel in batches, up to 512 at a time, and other
+/// writes singly, up to 64 at a time. If a batch is lost, all its writes are retried at once. So
+/// writes of the same key may take effect in any order.
 ///
 /// ```no_run
 /// # async fn example(client: dunlin_client::Client) -> Result<(), dunlin_client::Error> {

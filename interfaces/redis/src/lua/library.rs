@@ -20,7 +20,7 @@ impl Random {
         self.0.set(None);
     }
 
-    fn draw(&self) -> f64 {
+    fn sample(&self) -> f64 {
         let any = || generate(&SystemRandom::new()).map_or(0, |it| u64::from_le_bytes(it.expose()));
         let state = self.0.get().unwrap_or_else(any);
         let state = state.wrapping_mul(0x5_deec_e66d).wrapping_add(11) % (1 << 48);
@@ -35,12 +35,12 @@ pub(super) fn functions(
     max_len: usize,
     deadline: impl Fn() -> mlua::Result<Instant> + 'static,
 ) -> mlua::Result<Table> {
-    let (all, drawn, seeded) = (lua.create_table()?, random.clone(), random.clone());
+    let (all, sampler, seeded) = (lua.create_table()?, random.clone(), random.clone());
     let sha1 = |_: &Lua, text: LuaString| Ok(sha1_hex(&text.as_bytes()));
     all.set("sha1hex", lua.create_function(sha1)?)?;
     all.set(
         "random",
-        lua.create_function(move |_, ()| Ok(drawn.draw()))?,
+        lua.create_function(move |_, ()| Ok(sampler.sample()))?,
     )?;
     let seed = move |_: &Lua, seed: f64| {
         seeded

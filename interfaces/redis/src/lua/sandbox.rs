@@ -215,10 +215,10 @@ impl Sandbox {
         if let Some(abort) = run.abort {
             return Err(abort);
         }
-        let (dialect, room) = (run.dialect, MAX_MESSAGE_BYTES);
+        let (dialect, budget) = (run.dialect, MAX_MESSAGE_BYTES);
         let reply = Returned {
             dialect,
-            room,
+            budget,
             deadline,
         }
         .reply(&returned.map_err(|_| exceeded("memory"))?, 0);
@@ -250,7 +250,7 @@ fn split_shebang(source: &[u8]) -> Result<(bool, &[u8]), Reply> {
 
 /// Returns `None` if the words are too large.
 fn words_in(table: &Table, count: usize) -> Option<Result<Vec<Bytes>, Reply>> {
-    let (mut words, mut room) = (Vec::new(), MAX_MESSAGE_BYTES);
+    let (mut words, mut budget) = (Vec::new(), MAX_MESSAGE_BYTES);
     if count == 0 {
         let why = "ERR Please specify at least one argument for this call";
         return Some(Err(Reply::error(why)));
@@ -261,7 +261,7 @@ fn words_in(table: &Table, count: usize) -> Option<Result<Vec<Bytes>, Reply>> {
                 "ERR Command arguments must be strings or integers",
             )));
         };
-        room = room.checked_sub(word.len())?;
+        budget = budget.checked_sub(word.len())?;
         words.push(word);
     }
     Some(Ok(words))

@@ -43,7 +43,7 @@ pub(super) fn to_lua(lua: &Lua, reply: Reply, dialect: Dialect) -> mlua::Result<
 pub(super) struct Returned {
     pub(super) dialect: Dialect,
     /// How many bytes the reply may still take.
-    pub(super) room: usize,
+    pub(super) budget: usize,
     /// A table that was emptied still takes long to walk.
     pub(super) deadline: Instant,
 }
@@ -69,12 +69,12 @@ impl Returned {
                 })
             }),
         };
-        self.room = self.room.checked_sub(reply.weight(usize::MAX))?;
+        self.budget = self.budget.checked_sub(reply.weight(usize::MAX))?;
         Some(reply)
     }
 
     fn aggregate(&mut self, table: &Table, depth: usize) -> Option<Reply> {
-        self.room = self.room.checked_sub(4 * size_of::<Reply>())?;
+        self.budget = self.budget.checked_sub(4 * size_of::<Reply>())?;
         let (map, set) = (field(table, "map"), field(table, "set"));
         let Some(pairs) = map.as_table().or(set.as_table()) else {
             let elements = table

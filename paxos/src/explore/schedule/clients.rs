@@ -135,7 +135,7 @@ impl World {
                 plain: true,
             };
         }
-        // The query may be about an operation under way. Its later attempts then find the decision.
+        // The query may be about an operation in flight. Its later attempts then find the decision.
         let open = [Status::Unknown, Status::Running];
         let unanswered =
             |o: &Operation| open.contains(&o.status) && matches!(o.asked, Asked::Write { .. });
@@ -200,7 +200,7 @@ impl World {
         self.operations.len() - 1
     }
 
-    /// Draws a stamp. Waits until the physical clock is near if the hybrid clock is ahead.
+    /// Generates a stamp. Waits until the physical clock is near if the hybrid clock is ahead.
     fn draw(&mut self, node: usize) -> Stamp {
         loop {
             let now = self.now(node);
@@ -262,7 +262,7 @@ impl World {
         }
     }
 
-    /// Lets a client stop waiting. Its coordinator goes on, or has crashed.
+    /// Lets a client stop waiting. Its coordinator continues, or has crashed.
     pub(super) fn quit(&mut self) {
         let waiting: Vec<usize> = self
             .clients
@@ -274,7 +274,7 @@ impl World {
         }
         let attempt = self.random.pick(&waiting);
         if !self.random.percent(40) {
-            return self.go_on(attempt, true);
+            return self.try_again(attempt, true);
         }
         self.crash(self.attempts[attempt].machine);
     }
@@ -299,14 +299,14 @@ impl World {
         }
         for attempt in waiting {
             if self.attempts[attempt].machine == machine {
-                self.go_on(attempt, true);
+                self.try_again(attempt, true);
             }
         }
     }
 
     /// Lets a client without an answer try again, or give up. `sent` says that something was sent
     /// that may take effect.
-    pub(super) fn go_on(&mut self, attempt: usize, sent: bool) {
+    pub(super) fn try_again(&mut self, attempt: usize, sent: bool) {
         let Attempt {
             operation, client, ..
         } = self.attempts[attempt];

@@ -310,13 +310,13 @@ impl World {
                 Failure::TimedOut { indefinite, .. } | Failure::Refused { indefinite, .. },
             ) => {
                 assert_eq!(indefinite, sent && may_retry);
-                self.go_on(attempt, sent);
+                self.try_again(attempt, sent);
             }
-            Ending::Failed(Failure::Unavailable { .. }) => self.go_on(attempt, false),
-            Ending::Clock(_) | Ending::ClockSkew | Ending::Crowded => self.go_on(attempt, sent),
+            Ending::Failed(Failure::Unavailable { .. }) => self.try_again(attempt, false),
+            Ending::Clock(_) | Ending::ClockSkew | Ending::Crowded => self.try_again(attempt, sent),
             Ending::Reused => panic!("no operation id was reused"),
             // The answer is lost on its way to the client.
-            _ if awaited && may_retry && self.random.percent(15) => self.go_on(attempt, true),
+            _ if awaited && may_retry && self.random.percent(15) => self.try_again(attempt, true),
             ending => {
                 self.clients[client].waits_for = None;
                 self.see(client, operation, &ending);

@@ -48,7 +48,7 @@ enum Focus {
     Duels,
     /// Values that expire while nodes with different clocks read them.
     Endings,
-    /// Creates and deletes that are sent again while earlier attempts are under way.
+    /// Creates and deletes that are sent again while earlier attempts are in flight.
     Retries,
     /// Operations that meet at one node, which decides them together and without a Prepare. Now and
     /// then another node takes its place.
@@ -157,7 +157,7 @@ struct Client {
     value: Option<Bytes>,
 }
 
-/// A schedule under way.
+/// A schedule in progress.
 #[derive(Debug)]
 struct World {
     random: Random,
@@ -419,7 +419,7 @@ impl World {
 
     /// Heals the network and reads twice. These reads must succeed, and show the result of it all.
     fn finish(&mut self) {
-        // The physical clocks catch up. A node whose hybrid clock is far ahead draws nothing.
+        // The physical clocks catch up. A node whose hybrid clock is far ahead generates nothing.
         self.tick = self.tick + Duration::from_secs(30);
         self.network.faults = Faults {
             lost: 0,

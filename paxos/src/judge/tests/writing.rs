@@ -21,7 +21,7 @@ fn add_within(by: i64, min: Option<i64>, max: Option<i64>) -> Action {
     edit(Edit::Increment { by, min, max }, Expiry::Keep)
 }
 
-/// Checks whether a put goes on under these conditions.
+/// Checks whether a put proceeds under these conditions.
 #[track_caller]
 fn check_conditions(conditions: &[Condition], current: &RecordView, want: Result<(), Ending>) {
     let mutation = Mutation::Delete;

@@ -110,7 +110,7 @@ fn all_counts_the_commits_of_its_own_round_and_of_later_ones() {
 }
 
 #[test]
-fn commits_that_all_waits_for_go_on_after_a_round_without_a_decision() {
+fn commits_that_all_waits_for_continue_after_a_round_without_a_decision() {
     let mut script = needing_all();
     choose_before(&mut script, 1);
     let (round, _) = commit_to(&script, 0);

@@ -123,14 +123,14 @@ impl Coordinator {
     }
 
     fn check_capacity(&self, operation: &Operation) -> Result<(), Outcome> {
-        self.check_room(
+        self.check_limits(
             Claim::of_key(operation.keyspace, &operation.key),
             operation.byte_len(),
         )
     }
 
     /// Checks that one more request of this size fits into the node, and into the claim's share.
-    pub(super) fn check_room(&self, claim: Claim<'_>, bytes: usize) -> Result<(), Outcome> {
+    pub(super) fn check_limits(&self, claim: Claim<'_>, bytes: usize) -> Result<(), Outcome> {
         if self.in_flight() < self.config.max_in_flight && self.has_capacity_for(bytes) {
             return self.check_share(claim);
         }
@@ -154,7 +154,7 @@ impl Coordinator {
     }
 
     /// Merges a client's stamp into the clock. Refuses one that is so far ahead that this node
-    /// could draw no stamps after it.
+    /// could not generate stamps after it.
     fn observe(&self, stamp: Stamp, cx: &mut Context<'_>) -> Result<(), Outcome> {
         let wall = cx.now.wall;
         if stamp.wall() > self.times.latest_accepted(wall) {
@@ -166,8 +166,8 @@ impl Coordinator {
             .map_err(|skew| Outcome::because(Status::ClockSkew, skew.to_string()))
     }
 
-    /// Draws the id of a read by a client that has seen `seen`.
-    pub(super) fn draw_read_id(&self, seen: Stamp, cx: &mut Context<'_>) -> Result<OpId, Outcome> {
+    /// Generates the id of a read by a client that has seen `seen`.
+    pub(super) fn new_read_id(&self, seen: Stamp, cx: &mut Context<'_>) -> Result<OpId, Outcome> {
         self.observe(seen, cx)?;
         if !cx.clock.is_confirmed_in_region() {
             let message = "this node's time is not confirmed by a majority yet";
@@ -256,22 +256,22 @@ impl Coordinator {
         Err(Outcome::because(Status::ValueTooLarge, message))
     }
 
-    /// Checks the operation's id, and draws one if there is none (docs/protocol.md 2.1).
+    /// Checks the operation's id, and generates one if there is none (docs/protocol.md 2.1).
     fn check_op_id(&self, operation: &mut Operation, cx: &mut Context<'_>) -> Result<(), Outcome> {
         let wall = cx.now.wall;
-        let needs_draw = operation.op_id.is_zero();
-        if needs_draw && operation.action == Action::Outcome {
+        let needs_id = operation.op_id.is_zero();
+        if needs_id && operation.action == Action::Outcome {
             return Err(Outcome::because(
                 Status::InvalidArgument,
                 "an outcome query needs the id of its operation",
             ));
         }
-        if needs_draw && !operation.action.is_write() {
-            operation.op_id = self.draw_read_id(operation.seen, cx)?;
-        } else if needs_draw {
-            let drawn = cx.clock.draw(wall);
+        if needs_id && !operation.action.is_write() {
+            operation.op_id = self.new_read_id(operation.seen, cx)?;
+        } else if needs_id {
+            let generated = cx.clock.draw(wall);
             operation.op_id =
-                drawn.map_err(|error| Outcome::because(Status::NotReady, error.to_string()))?;
+                generated.map_err(|error| Outcome::because(Status::NotReady, error.to_string()))?;
         } else if !cx.clock.is_confirmed_in_region() {
             return Err(Outcome::because(
                 Status::NotReady,
@@ -281,15 +281,15 @@ impl Coordinator {
         self.check_age(operation.op_id, cx)?;
         let at = operation.op_id.wall();
         let newest = Millis(cx.clock.hlc() >> 16).max(wall) + self.times.redraw_window;
-        // Clocks rise above the ids, and values end by them. So nobody may bring an id that lies in
-        // the future, but only wait until its time has come.
+        // Clocks rise above the ids, and values expire by them. So nobody may bring an id that lies
+        // in the future, but only wait until its time has come.
         let is_chosen = operation.is_foreign || operation.action == Action::Outcome;
         if is_chosen && at > newest {
             let message = "the operation id lies ahead of the cluster's time";
             return Err(Outcome::because(Status::ClockSkew, message));
         }
         let near = at >= wall.minus(self.times.redraw_window) && at <= newest;
-        if !needs_draw && !operation.tried && operation.action != Action::Outcome && !near {
+        if !needs_id && !operation.tried && operation.action != Action::Outcome && !near {
             Mark::IdNotNear.meet();
             return Err(Outcome::because(
                 Status::Redraw,

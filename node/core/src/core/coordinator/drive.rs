@@ -1,4 +1,4 @@
-//! The steps of an operation under way: requests, replies, timeouts, and its end.
+//! The steps of an operation in flight: requests, replies, timeouts, and its end.
 
 use std::time::Duration;
 
@@ -33,7 +33,7 @@ impl Coordinator {
                     let deadline = match &request {
                         RegisterRequest::Read { .. } => cx.now.wall + self.times.op_lifetime,
                         // This holds for a repair, too. Its record was asked for after that id was
-                        // drawn, and may have been collected if this node has stalled since.
+                        // generated, and may have been collected if this node has stalled since.
                         _ => flight.operation.op_id.wall() + self.times.op_lifetime,
                     };
                     self.ask_replica(number, replica, 0, request, deadline, cx);

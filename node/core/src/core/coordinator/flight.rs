@@ -1,4 +1,4 @@
-//! [`Flight`]: one operation under way, with its machine and the requests that were sent for it.
+//! [`Flight`]: one operation in flight, with its machine and the requests that were sent for it.
 
 use std::time::Duration;
 
@@ -30,7 +30,7 @@ pub(crate) enum Requester {
     Job(RequestId, Route),
 }
 
-/// One operation under way.
+/// One operation in flight.
 pub(super) struct Flight {
     pub(super) requester: Requester,
     pub(super) operation: Operation,
@@ -68,7 +68,7 @@ pub(super) struct Flight {
 /// What an operation knows of the proposers that it has met.
 #[derive(Default)]
 pub(super) struct SerialNotes {
-    /// Whether a node of this region has handed it over. It may then go on to another region.
+    /// Whether a node of this region has handed it over. It may then go to another region.
     pub(super) is_from_region: bool,
     /// Whether the replicas could not store its proposal, so that it has read without one.
     pub(super) is_read_only: bool,

@@ -90,7 +90,7 @@ mod tests {
     }
 
     #[test]
-    fn turns_begin_after_two_timeouts_and_end_with_a_success_or_by_themselves() {
+    fn turns_begin_after_two_timeouts_and_end_with_a_success_or_on_their_own() {
         for (status, free_at) in [(Status::Ok, 6), (Status::ReadTimeout, 20)] {
             let turns = &mut JobTurns::default();
             assert_eq!(attempt(turns, 0, Status::ReadTimeout), Some(FULL));

@@ -30,7 +30,7 @@ const CONCURRENT: Duration = Duration::from_millis(10);
 const FIRST_BACKOFF: Duration = Duration::from_millis(25);
 const LONGEST_BACKOFF: Duration = Duration::from_millis(400);
 
-/// The pause between the reads of a session that waits for a write.
+/// The delay between the reads of a session that waits for a write.
 const SESSION_BACKOFF: Duration = Duration::from_millis(100);
 
 impl Coordinator {
@@ -259,8 +259,8 @@ impl Coordinator {
     ///
     /// That happens if the clock behind the operation id is slow, or if the version came from a
     /// fast one. Without this check the client would hear that its write was stored, and nobody
-    /// would ever see it. As nothing was sent yet, the client can draw a later id. A version that
-    /// was stored a moment ago may be concurrent, and the stamps decide.
+    /// would ever see it. As nothing was sent yet, the client can generate a later id. A version
+    /// that was stored a moment ago may be concurrent, and the stamps decide.
     ///
     /// `found` is what the disk has of the key, if it was read. Returns [`Cold`] if it has to be
     /// read first.

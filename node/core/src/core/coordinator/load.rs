@@ -1,5 +1,5 @@
 //! The steps that account for load: the [shares](crate::core::shares) that keyspaces and keys have
-//! of the coordinator's room, and the count of [hot keys](crate::core::hot).
+//! of the coordinator's capacity, and the count of [hot keys](crate::core::hot).
 
 use dunlin_protocol::{Action, Mark, Operation, Outcome, Status, Tick};
 
@@ -71,7 +71,7 @@ impl Coordinator {
         }
     }
 
-    /// Counts a client's operation that was refused for lack of room, or by a quota.
+    /// Counts a client's operation that was refused for lack of capacity, or by a quota.
     pub(super) fn note_refusal(
         &mut self,
         requester: Requester,

@@ -97,7 +97,7 @@ impl Machine {
         }
     }
 
-    /// Whether the machine sends nothing more by itself.
+    /// Whether the machine sends nothing more unprompted.
     pub(super) fn is_done(&self) -> bool {
         match self {
             Self::Checking { .. } => false,

@@ -59,12 +59,12 @@ const CHECKED_UPTO: usize = 32;
 /// Limits and durations of a coordinator. The defaults are for production.
 #[derive(Clone, Copy, PartialEq, Debug)]
 pub struct CoordinatorConfig {
-    /// Maximum number of operations under way. More are refused with `OVERLOADED`.
+    /// Maximum number of operations in flight. More are refused with `OVERLOADED`.
     pub max_in_flight: usize,
     /// Maximum size of the keys and values in these operations and in the replies to them. Includes
     /// answered operations that still wait for late replies.
     pub max_in_flight_bytes: usize,
-    /// Number of rounds that reads of one key may have under way. Further reads wait for up to a
+    /// Number of rounds that reads of one key may have in flight. Further reads wait for up to a
     /// millisecond, and share the next one.
     pub max_read_rounds: usize,
     /// How long an answered operation stays for late replies.
@@ -119,7 +119,7 @@ impl Default for CoordinatorConfig {
     }
 }
 
-/// All operations and scans under way at this node.
+/// All operations and scans in flight at this node.
 pub(crate) struct Coordinator {
     me: NodeId,
     config: CoordinatorConfig,
@@ -141,7 +141,7 @@ pub(crate) struct Coordinator {
     quotas: Quotas,
     internal_keys: internal_keys::InternalKeys,
     rounds: Rounds,
-    /// What keyspaces and keys hold of the room for operations and scans.
+    /// What keyspaces and keys hold of the capacity for operations and scans.
     shares: Shares,
     pub(crate) hot: HotKeys,
 }
@@ -261,7 +261,7 @@ impl Coordinator {
         fits(self.in_flight_bytes, bytes, self.config.max_in_flight_bytes)
     }
 
-    /// Draws a seed for the random choices of one operation.
+    /// Generates a seed for the random choices of one operation.
     pub(crate) fn next_seed(&mut self) -> u64 {
         self.seeds.draw()
     }

@@ -1,4 +1,4 @@
-//! Begins again what is under way when the replicas of its key change (docs/protocol.md 1.9).
+//! Begins again what is in progress when the replicas of its key change (docs/protocol.md 1.9).
 
 use dunlin_protocol::{Canary, Mark, Outcome, ReplicaSet, Status};
 
@@ -132,7 +132,7 @@ impl Coordinator {
         flight.in_doubt |= tried && !flight.operation.tried;
         self.in_flight_bytes += flight.byte_len();
         if let Machine::Checking { .. } = flight.machine {
-            // It has sent nothing, and goes on as planned.
+            // It has sent nothing, and continues as planned.
             return;
         }
         self.start_machine(number, machine.filter(|_| is_plain), tried, cx);

@@ -15,7 +15,7 @@ pub(crate) struct OwnOperation {
     pub(crate) keyspace: KeyspaceId,
     pub(crate) key: Key,
     pub(crate) action: Action,
-    /// Zero for a read whose id the coordinator draws.
+    /// Zero for a read whose id the coordinator generates.
     pub(crate) op_id: OpId,
     pub(crate) timeout: Duration,
     pub(crate) route: Route,
@@ -48,7 +48,7 @@ impl Coordinator {
             return self.operate(requester, request, cx);
         }
         if own.op_id.is_zero() {
-            match self.draw_read_id(Stamp::ZERO, cx) {
+            match self.new_read_id(Stamp::ZERO, cx) {
                 Ok(op_id) => request.operation.op_id = op_id,
                 Err(refused) => return self.deliver(requester, refused, cx),
             }

@@ -49,8 +49,8 @@ pub(super) struct Overwrite {
 }
 
 impl Coordinator {
-    /// Starts a client's operation if its keyspace has room for it. Like all refusals at admission,
-    /// one says nothing about earlier attempts.
+    /// Starts a client's operation if its keyspace has capacity for it. Like all refusals at
+    /// admission, one says nothing about earlier attempts.
     pub(super) fn launch_within_quota(
         &mut self,
         requester: Requester,
@@ -276,7 +276,7 @@ impl Coordinator {
         counted
     }
 
-    /// Returns why a keyspace has no room to grow by so much, or `None` if it has.
+    /// Returns why a keyspace has no quota left to grow by so much, or `None` if it has.
     pub(super) fn exceeded_quota(
         &mut self,
         keyspace: &Keyspace,

@@ -172,13 +172,13 @@ pub(super) fn of_serial(ending: SerialEnding, operation: &Operation, in_doubt: b
     }
 }
 
-/// The outcome of an attempt that earlier operations on the key left no time or room for.
+/// The outcome of an attempt that earlier operations on the key left no time or capacity for.
 pub(super) fn queue_full(in_doubt: bool) -> Outcome {
     let message = "too many serial operations on this key".to_owned();
     undecided(Status::Overloaded, message, in_doubt)
 }
 
-/// The outcome of an attempt that could not go on. Earlier attempts may still take effect.
+/// The outcome of an attempt that could not continue. Earlier attempts may still take effect.
 pub(super) fn undecided(status: Status, message: String, in_doubt: bool) -> Outcome {
     Outcome::because(if in_doubt { Status::Timeout } else { status }, message)
 }

@@ -53,12 +53,12 @@ pub(super) struct Sent {
     pub(super) at: Tick,
 }
 
-/// After this many requests, a proposer gives its requests another number. The ids have room for
+/// After this many requests, a proposer gives its requests another number. The ids can represent
 /// twice as many.
 const MOST_NAMED: u16 = 1024;
 
 /// How long a Commit is awaited before a later one takes its place. It may have been lost.
-const COMMIT_PATIENCE: Duration = Duration::from_secs(2);
+const COMMIT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The id of a request to a replica. Its slot has the number of the replica (5 bits), and a
 /// sequence number (11 bits) that tells the requests to one replica apart.
@@ -94,8 +94,8 @@ impl Requests {
         }
     }
 
-    /// Creates the requests that follow these once the key has other replicas. Their sequence goes
-    /// on. So no late answer to an earlier request passes for an answer to one of them.
+    /// Creates the requests that follow these once the key has other replicas. Their sequence
+    /// continues. So no late answer to an earlier request passes for an answer to one of them.
     pub(super) fn moved_to(&self, list: PreferenceList) -> Self {
         Self {
             sequence: self.sequence,
@@ -142,7 +142,7 @@ impl Requests {
         let Some(latest) = self.sent[replica] else {
             return;
         };
-        let is_open = |commit: &Sent| latest.at.since(commit.at) < COMMIT_PATIENCE;
+        let is_open = |commit: &Sent| latest.at.since(commit.at) < COMMIT_TIMEOUT;
         self.commits.retain(is_open);
         if self.commits.iter().all(|it| replica_of(it.id) != replica) {
             self.commits.push(latest);

@@ -21,14 +21,14 @@ const LONGEST_WAIT: Duration = Duration::from_millis(1);
 /// A keyspace, a partition and 16 bits of a key's hash. Keys that collide share only their queue.
 type Place = u64;
 
-/// The keys of which clients have reads under way.
+/// The keys of which clients have reads in flight.
 #[derive(Default)]
 pub(super) struct Rounds(Numbered<ReadQueue>);
 
 /// The reads of one key.
 #[derive(Default)]
 struct ReadQueue {
-    /// Number of rounds under way.
+    /// Number of rounds in flight.
     running: usize,
     /// The reads that wait for the next round.
     waiting: Vec<u64>,
@@ -97,7 +97,7 @@ impl Coordinator {
     }
 
     /// Ends the round that an operation leads, if there is one. Without an `ending`, its followers
-    /// read by themselves.
+    /// read independently.
     pub(super) fn end_round(
         &mut self,
         leader: u64,
@@ -127,7 +127,7 @@ impl Coordinator {
         }
     }
 
-    /// Forgets the rounds of an operation's key, because all reads of it begin again by themselves.
+    /// Forgets the rounds of an operation's key, because all reads of it begin again automatically.
     pub(super) fn forget_rounds(&mut self, number: u64) {
         if let Some(flight) = self.flights.get_mut(&number)
             && flight.followers.take().is_some()

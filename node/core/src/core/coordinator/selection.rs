@@ -246,8 +246,7 @@ pub(super) fn plan_read(
     )
 }
 
-/// Returns the replicas in this node's region. Fails unless it has some that hold the key, and
-/// will go on to hold it.
+/// Returns the replicas in this node's region. Fails unless some hold the key, and will keep it.
 fn own_region(
     keyspace: KeyspaceId,
     list: &PreferenceList,

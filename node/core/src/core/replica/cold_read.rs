@@ -97,7 +97,7 @@ pub(crate) enum Work {
         wall: Millis,
         times: Times,
     },
-    /// Does something for the job that has drawn this id of a request.
+    /// Does something for the job that has allocated this id of a request.
     ForJob { id: u64, work: JobWork },
     /// Reads a page of the change feed for the poll with this id.
     Feed { id: u64, work: FeedWork },

@@ -11,7 +11,7 @@ use dunlin_storage::{Position, Suspects};
 
 use super::{Replica, refuse};
 
-/// A unit with an older pending is named in a cut. Younger ones only put the cut's time back.
+/// A unit with an older pending proposal is named in a cut. Younger ones only lower its time.
 const YOUNG_PENDING: Duration = Duration::from_secs(1);
 /// Maximum number of units that a cut names.
 const MAX_UNSETTLED: usize = 1024;
@@ -195,7 +195,7 @@ impl Replica {
             .map(u128::from_le_bytes)
     }
 
-    /// Returns the units that have old pendings, and how long the oldest of the others has waited.
+    /// Returns the units that have old pending proposals, and the age of the oldest other one.
     pub(crate) fn unsettled(&self) -> (Vec<Unit>, Duration) {
         let limit = Tick(self.tick.0.saturating_sub(YOUNG_PENDING.as_nanos() as u64));
         let (units, oldest) = self.pendings.older_than(limit);

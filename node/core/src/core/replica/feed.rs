@@ -179,7 +179,7 @@ impl Reading<'_> {
                         view => view?,
                     };
                     if view.head.value_len > held.head.value_len + ENTRY_BYTES as u32 {
-                        // The page has no room for what has replaced the record.
+                        // The page has no space for what has replaced the record.
                         return Err(Unread::Superseded);
                     }
                     (view.head, view.content)

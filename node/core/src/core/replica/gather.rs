@@ -34,7 +34,7 @@ pub(super) struct Gathers {
     running: usize,
     /// Those that wait, by keyspace. The first keyspace has the next turn. No queue is empty.
     turns: VecDeque<(KeyspaceId, VecDeque<(Asker, Gather)>)>,
-    /// Their number, and what each keyspace holds of the room for them.
+    /// Their number, and what each keyspace holds of the capacity for them.
     waiting: usize,
     shares: Shares,
 }
@@ -51,7 +51,7 @@ impl Default for Gathers {
 }
 
 impl Gathers {
-    /// Lets a gather wait, unless the room or its keyspace's share of that is full.
+    /// Lets a gather wait, unless the capacity or its keyspace's share of that is full.
     fn push(&mut self, asker: Asker, gather: &Gather) -> Result<(), PeerReplyBody> {
         let (claim, place) = (Claim::of_keyspace(gather.keyspace), Amount::one(0));
         let (count, bytes) = (self.waiting, 0);

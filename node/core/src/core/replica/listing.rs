@@ -31,7 +31,7 @@ pub(crate) enum JobWork {
     StoreCursors(Vec<u8>),
     /// Looks keys up in the tables.
     Find(Vec<(Unit, Key)>),
-    /// Finds up to `limit` keys that have a pending.
+    /// Finds up to `limit` keys that have a pending proposal.
     FindPendings {
         unit: Unit,
         limit: usize,
@@ -103,7 +103,7 @@ impl Reading<'_> {
         Ok((PeerReplyBody::Repair(reply), self.store.engine.end()))
     }
 
-    /// The keys of a unit behind `after`, as the engine names them.
+    /// The keys of a unit after `after`, as the engine names them.
     pub(super) fn range<'a>(&self, unit: Unit, after: Option<&'a Key>) -> ScanRange<'a> {
         let stored = self.store.holdings.stored(unit.keyspace, unit.partition);
         ScanRange {

@@ -137,7 +137,7 @@ pub struct ReplicaConfig {
     /// through.
     pub max_reading_bytes: usize,
     /// A request for tallies ends with the partition in which it reaches this many keys. The count
-    /// goes on with another one. A slow disk must read them well within the time of an attempt.
+    /// continues with another one. A slow disk must read them well within the time of an attempt.
     pub max_tallied_keys: usize,
     /// When it removes unused chunks.
     pub collector: CollectorConfig,

@@ -41,8 +41,8 @@ impl ParkedCalls {
             PeerRequest::Batch(call) => call.byte_len(),
             _ => 0,
         };
-        let has_room = super::fits(self.bytes, bytes, MAX_PARKED_BYTES);
-        if self.calls.len() >= MAX_PARKED || !has_room {
+        let has_space = super::fits(self.bytes, bytes, MAX_PARKED_BYTES);
+        if self.calls.len() >= MAX_PARKED || !has_space {
             let message = "this node does not know the newest topology yet";
             return Some(refuse(Status::NotReady, message));
         }

@@ -1,7 +1,7 @@
 //! [`Pendings`]: since when keys have waited for a Commit (docs/protocol.md 2.6).
 //!
-//! An acknowledged serial write may exist only as pendings, which catch-up does not copy. So a cut
-//! vouches only for the time before the oldest of them.
+//! An acknowledged serial write may exist only as pending proposals, which catch-up does not copy.
+//! So a cut vouches only for the time before the oldest of them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
@@ -10,14 +10,14 @@ use dunlin_protocol::message::Unit;
 use dunlin_protocol::register::Register;
 use dunlin_protocol::{Ballot, Key, Tick};
 
-/// Maximum number of keys that are tracked. The engine is asked for the others when there is room.
+/// Maximum number of keys that are tracked. The engine is asked for the others later.
 const MAX_TRACKED: usize = 16_384;
 
-/// The keys of this replica that have a pending.
+/// The keys of this replica that have a pending proposal.
 #[derive(Default)]
 pub(crate) struct Pendings {
     keys: BTreeMap<(Unit, Key), Waiting>,
-    /// The units that may have other pendings, of any age, each with how often that was noted.
+    /// Units that may have other pending proposals, of any age, and how often that was noted.
     unknown: BTreeMap<Unit, u64>,
 }
 
@@ -25,9 +25,9 @@ pub(crate) struct Pendings {
 #[derive(Clone, Copy)]
 struct Waiting {
     ballot: Ballot,
-    /// When the pending came. `None` if that is not known.
+    /// When the pending proposal came. `None` if that is not known.
     since: Option<Tick>,
-    /// When a pending with a higher ballot first took its place.
+    /// When a pending proposal with a higher ballot first took its place.
     replaced_at: Option<Tick>,
     /// Whether the present pending proposal came from a fast round.
     is_fast: bool,
@@ -54,7 +54,7 @@ impl Pendings {
         let is_full = self.keys.len() >= MAX_TRACKED;
         let is_unknown = self.unknown.contains_key(&unit);
         match self.keys.get_mut(&place) {
-            // A busy key always has a pending. Each record moves its time on.
+            // A busy key always has a pending proposal. Each record moves its time on.
             Some(it) if register.ballot >= it.ballot => *it = fresh(it.replaced_at.unwrap_or(now)),
             Some(it) if pending > it.ballot => {
                 it.replaced_at.get_or_insert(now);
@@ -75,18 +75,18 @@ impl Pendings {
         }
     }
 
-    /// Notes that a unit may have pendings that are not tracked.
+    /// Notes that a unit may have pending proposals that are not tracked.
     pub(crate) fn doubt(&mut self, unit: Unit) {
         *self.unknown.entry(unit).or_default() += 1;
     }
 
-    /// Returns a unit to search for pendings, a mark for [`found`](Self::found), and how many keys
-    /// there is room for.
+    /// Returns a unit to search for pending proposals, a mark for [`found`](Self::found), and how
+    /// many more keys can be tracked.
     pub(crate) fn next_unknown(&self, after: Option<Unit>) -> Option<(Unit, u64, usize)> {
         let mut later = self.unknown.iter().filter(|(it, _)| Some(**it) > after);
         let (unit, mark) = later.next().or(self.unknown.first_key_value())?;
-        let room = MAX_TRACKED.saturating_sub(self.keys.len());
-        (room > 0).then_some((*unit, *mark, room))
+        let free = MAX_TRACKED.saturating_sub(self.keys.len());
+        (free > 0).then_some((*unit, *mark, free))
     }
 
     /// Takes what a search has found. `is_all` says that the unit had no more.
@@ -113,12 +113,12 @@ impl Pendings {
         self.unknown.retain(|unit, _| stays(*unit));
     }
 
-    /// Whether a key is known to have a pending.
+    /// Whether a key is known to have a pending proposal.
     pub(crate) fn has(&self, unit: Unit, key: &Key) -> bool {
         self.keys.contains_key(&(unit, key.clone()))
     }
 
-    /// Whether some pendings may not be tracked.
+    /// Whether some pending proposals may not be tracked.
     pub(crate) fn has_unknown(&self) -> bool {
         !self.unknown.is_empty()
     }
@@ -144,8 +144,8 @@ impl Pendings {
         keys.map(|((unit, key), it)| (*unit, key, it.since))
     }
 
-    /// Returns the units that may have a pending from before `limit`, and when the oldest pending
-    /// of the others came.
+    /// Returns the units that may have a pending proposal from before `limit`, and when the oldest
+    /// pending proposal of the others came.
     pub(crate) fn older_than(&self, limit: Tick) -> (BTreeSet<Unit>, Option<Tick>) {
         let (mut units, mut oldest) = (BTreeSet::from_iter(self.unknown.keys().copied()), None);
         for (unit, _, since) in self.iter() {

@@ -276,7 +276,7 @@ pub(super) fn frame_bytes(entry: &Entry, want: Want) -> usize {
     carried.map(|held| held.place.frame_len() as usize).sum()
 }
 
-/// Builds the view of a register that has no pending, if the index has all that is wanted.
+/// Builds the view of a register that has no pending proposal, if the index has all that is wanted.
 #[inline]
 pub(super) fn inline_view(visited: &Visited<'_>, want: Want) -> Option<View> {
     let register = &visited.entry.register;

@@ -19,14 +19,14 @@ use super::{ChunkAudit, DiskQueue, Store, Work};
 const STUBS: Version = Version(2);
 /// Time between two looks for expired values.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
-/// What one step may handle ([`Engine::expired`](dunlin_storage::Engine::expired)), and the pause
+/// What one step may handle ([`Engine::expired`](dunlin_storage::Engine::expired)), and the backoff
 /// before the next one. That is some 100,000 short keys a second.
 const SLICE_BYTES: usize = 256 << 10;
 const STEP_PAUSE: Duration = Duration::from_millis(20);
 /// The pause while plain values are found this late. Batches can store more than the usual rate.
 const LATE_PAUSE: Duration = Duration::from_millis(1);
 const LATE_AFTER: Duration = Duration::from_secs(10);
-/// Time between two requests to give room back, unless the disk is short.
+/// Time between two requests to reclaim space, unless the disk is short.
 const RECLAIM_EVERY: Duration = Duration::from_secs(10);
 /// The number of these requests after the last value was given up.
 const RECLAIMS: u8 = 3;
@@ -207,7 +207,7 @@ impl Store {
             let register = &expired.register;
             if register.ballot.is_zero() {
                 if let Err(error) = engine.store_stub(&expired, before) {
-                    // The rest is found again, when the log has room.
+                    // The rest is found again, when the log has space.
                     debug!(%error, "an expired value stays for now");
                     return step;
                 }
@@ -229,7 +229,7 @@ impl Store {
     }
 
     /// Returns the upload of an expired value in chunks. If its manifest cannot be read, the
-    /// collector finds the upload by itself.
+    /// collector finds the upload on its own.
     fn upload_of(&self, keyspace: KeyspaceId, expired: &Expired) -> Option<Upload> {
         let held = expired.register.record?;
         held.head.chunked_len?;

@@ -41,8 +41,8 @@ impl Replica {
         }
     }
 
-    /// Notes the units that have pendings from an earlier life, or may have future stamps. Call it
-    /// once, at the start.
+    /// Notes the units that have pending proposals from an earlier life, or may have future stamps.
+    /// Call it once, at the start.
     pub(crate) fn recall_pendings(&mut self, placement: &Placement) {
         self.future.unsearched = self.occupied_units(placement);
         for unit in &self.future.unsearched {
@@ -57,7 +57,7 @@ impl Replica {
         }
     }
 
-    /// Forgets the pendings and future stamps of units that this node no longer has.
+    /// Forgets the pending proposals and future stamps of units that this node no longer has.
     pub(crate) fn forget_pendings(&mut self, placement: &Placement) {
         let stays = |unit: Unit| {
             let replicas = placement.topology().replicas(unit.keyspace, unit.partition);

@@ -68,8 +68,8 @@ impl ReplyQueue {
         now: Tick,
     ) -> Option<Answered> {
         let bytes = value_bytes(&body);
-        let has_room = fits(self.used.bytes, bytes, self.capacity.bytes);
-        if shows_only(&body) && (self.is_full(call, bytes) || !has_room) {
+        let has_space = fits(self.used.bytes, bytes, self.capacity.bytes);
+        if shows_only(&body) && (self.is_full(call, bytes) || !has_space) {
             return Some((asker, too_many_answers()));
         }
         let claim = call.map(|call| Claim::of_key(call.keyspace, &call.key));

@@ -288,7 +288,7 @@ impl Reading<'_> {
         (uploads, next)
     }
 
-    /// Returns the manifests in the record and the pending of a key that still need their chunks.
+    /// Returns the manifests in a key's record and pending proposal that still need their chunks.
     pub(super) fn manifests(
         &self,
         key: KeyRef<'_>,

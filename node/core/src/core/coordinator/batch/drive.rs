@@ -75,7 +75,7 @@ impl Coordinator {
             _ if flight.is_write => {
                 // The remaining replicas may hang, and a proposer needs no more than a quorum.
                 flight.give_up_where(&|_, key| key.tally.is_exception());
-                flight.stage = Stage::Asking { hurry_at: None };
+                flight.stage = Stage::Asking { hedge_at: None };
             }
             _ => flight.hedge(number, cx),
         }
@@ -105,7 +105,7 @@ impl Coordinator {
         let due = match flight.stage {
             Stage::Checking { until: due }
             | Stage::Asking {
-                hurry_at: Some(due),
+                hedge_at: Some(due),
             } => due.min(flight.deadline),
             _ => flight.deadline,
         };
@@ -193,8 +193,8 @@ impl Coordinator {
 impl BatchFlight {
     /// Asks the replicas that the plans name.
     pub(super) fn ask_first(&mut self, number: u64, cx: &mut Context<'_>) {
-        let hurry_at = (!self.is_write).then(|| cx.now.tick + self.replica_timeout());
-        self.stage = Stage::Asking { hurry_at };
+        let hedge_at = (!self.is_write).then(|| cx.now.tick + self.replica_timeout());
+        self.stage = Stage::Asking { hedge_at };
         self.ask(number, cx);
     }
 
@@ -304,9 +304,9 @@ impl BatchFlight {
         }
         if has_failure && !self.is_write {
             self.hedge(number, cx);
-        } else if has_exception && self.stage == (Stage::Asking { hurry_at: None }) {
-            let hurry_at = Some(cx.now.tick + self.replica_timeout());
-            self.stage = Stage::Asking { hurry_at };
+        } else if has_exception && self.stage == (Stage::Asking { hedge_at: None }) {
+            let hedge_at = Some(cx.now.tick + self.replica_timeout());
+            self.stage = Stage::Asking { hedge_at };
         }
     }
 

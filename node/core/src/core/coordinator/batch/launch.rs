@@ -88,7 +88,7 @@ impl Coordinator {
     ) -> Result<Box<BatchFlight>, Outcome> {
         let (count, is_write, placement) = (batch.items.len(), batch.is_write(), cx.placement);
         let bytes = batch.byte_len() + size_of_val(&*batch.items) + count * size_of::<KeyFlight>();
-        self.check_room(Claim::of_keyspace(batch.keyspace), bytes)?;
+        self.check_limits(Claim::of_keyspace(batch.keyspace), bytes)?;
         let mut request = decode(&batch, cx)?;
         let deadline = cx.now.tick + self.check_request(&mut request, cx)?;
         let keyspace = placement.topology().keyspace(batch.keyspace);

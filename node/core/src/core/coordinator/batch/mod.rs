@@ -43,9 +43,9 @@ pub(super) struct BatchFlight {
 enum Stage {
     /// Writes wait until this node's disk has told whether later versions are stored.
     Checking { until: Tick },
-    /// The replicas were asked. At `hurry_at`, reads ask the spare replicas, and writes stop
+    /// The replicas were asked. At `hedge_at`, reads ask the spare replicas, and writes stop
     /// waiting for keys that are serial somewhere.
-    Asking { hurry_at: Option<Tick> },
+    Asking { hedge_at: Option<Tick> },
     /// Reads have asked all replicas.
     Hedged,
 }

@@ -65,7 +65,7 @@ impl Coordinator {
         with_values: &PartitionSet,
         cx: &mut Context<'_>,
     ) {
-        let room = (self.config.max_in_flight_bytes).saturating_sub(self.in_flight_bytes);
+        let free = (self.config.max_in_flight_bytes).saturating_sub(self.in_flight_bytes);
         let Some(scan) = self.scans.get_mut(&number) else {
             return;
         };
@@ -84,7 +84,7 @@ impl Coordinator {
                 let part = partitions.iter().count().saturating_mul(*boost).min(all);
                 let part_of = |whole: usize| (whole as u64 * part as u64 / all as u64) as usize;
                 let keys = part_of(*limit as usize) * 5 / 4 + SPARE_KEYS;
-                let bytes = (2 * part_of(PAGE_BYTES)).min(room / (2 * round.nodes.len()));
+                let bytes = (2 * part_of(PAGE_BYTES)).min(free / (2 * round.nodes.len()));
                 GatherTask::Keys {
                     direction: *direction,
                     after: after.clone(),
@@ -143,7 +143,7 @@ impl Coordinator {
         };
         (cx.tracer.slow).replied(id.number(), sent.to, &reply, sent.at..cx.now.tick);
         let answer = match reply {
-            // The replicas have changed. The scan goes on once this node knows how.
+            // The replicas have changed. The scan continues once this node knows how.
             Reply::Answer(Answer::Refused {
                 status: Status::StaleEpoch,
                 ..

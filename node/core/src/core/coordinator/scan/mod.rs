@@ -148,7 +148,7 @@ impl Coordinator {
                 format!("level {level} needs more replicas than the {replicas} that each key has");
             return refuse(Outcome::because(Status::InvalidLevel, message), cx);
         }
-        let op_id = match self.draw_read_id(request.seen, cx) {
+        let op_id = match self.new_read_id(request.seen, cx) {
             Ok(op_id) => op_id,
             Err(refused) => return refuse(refused, cx),
         };
@@ -213,7 +213,7 @@ impl Coordinator {
         let replica = sent.index;
         (cx.tracer.slow).replied(id.number(), sent.to, &reply, sent.at..cx.now.tick);
         match reply {
-            // The replicas have changed. The scan goes on once this node knows how.
+            // The replicas have changed. The scan continues once this node knows how.
             Reply::Answer(Answer::Refused {
                 status: Status::StaleEpoch,
                 ..
@@ -314,7 +314,7 @@ impl Coordinator {
         let Some(scan) = self.scans.get_mut(&number) else {
             return;
         };
-        // A read that ends at once calls this function from within. The loop below goes on with it.
+        // A read that ends at once calls this function from within. The loop below handles it.
         if std::mem::replace(&mut scan.advancing, true) {
             return;
         }

@@ -106,11 +106,11 @@ impl Coordinator {
             Some((partition, key)) => (partition, Some(key)),
             None => (at.partition, None),
         };
-        // A long stride must not make a scan fail for lack of room that its own page would find.
-        let room = (self.config.max_in_flight_bytes).saturating_sub(self.in_flight_bytes);
+        // A long stride must not make a scan fail for lack of memory that its own page would find.
+        let free = (self.config.max_in_flight_bytes).saturating_sub(self.in_flight_bytes);
         let limit_bytes = match scan.stride {
             0 => PAGE_BYTES,
-            _ => PAGE_BYTES.min(room / (2 * run.list.nodes.len())),
+            _ => PAGE_BYTES.min(free / (2 * run.list.nodes.len())),
         };
         let request = &scan.request;
         let call = ReplicaScan {

@@ -16,7 +16,7 @@ const MAX_KEYS: usize = 4096;
 pub(in crate::core::coordinator) struct Contention(BTreeMap<(KeyspaceId, Key), Tick>);
 
 impl Contention {
-    /// Notes that a proposer of this node was outbid. With too many keys, it goes on competing.
+    /// Notes that a proposer of this node was outbid. With too many keys, it keeps competing.
     pub(super) fn note(&mut self, keyspace: KeyspaceId, key: &Key, now: Tick) {
         if self.0.len() >= MAX_KEYS {
             self.0.retain(|_, until| now < *until);

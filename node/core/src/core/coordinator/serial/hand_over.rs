@@ -116,7 +116,7 @@ impl Coordinator {
                 return self.deliver(requester, Outcome::because(Status::NotReady, why), cx);
             }
             Ok(timeout) => timeout,
-            // Another node may have room. `OVERLOADED` would say that the key's queue is full,
+            // Another node may have capacity. `OVERLOADED` would say that the key's queue is full,
             // which a second proposer only makes worse.
             Err(refused) if refused.status == Status::Overloaded => {
                 let refused = Outcome::because(Status::NotReady, refused.message);
@@ -233,7 +233,7 @@ impl Coordinator {
                     }
                 }
             }
-            // An operation in a hurry has not waited long enough to tell that a near node fails.
+            // A short deadline leaves no time to tell that a near node fails.
             if cx.now.tick.since(handed.since) >= cx.peers.proposer_timeout(list, node) {
                 cx.peers.suspect(node);
             }
@@ -251,7 +251,7 @@ impl Coordinator {
         }
     }
 
-    /// Goes on with an operation that another node may have decided.
+    /// Resumes an operation that another node may have decided.
     fn take_over(&mut self, number: u64, cx: &mut Context<'_>) {
         Mark::TakenOver.meet();
         if let Some(flight) = self.flights.get_mut(&number) {

@@ -63,7 +63,7 @@ impl Coordinator {
         };
         if (!tried || is_own) && !quorums.is_quorum(alive) {
             // Without a quorum a promise would achieve nothing, but turn the key serial. If another
-            // node has handed the operation over, it knows whether that was tried, and goes on.
+            // node has handed the operation over, it knows whether that was tried, and continues.
             let (need, alive) = quorums.count_quorum(alive);
             let failure = Failure::Unavailable { need, alive };
             let outcome = reply::of_failure(failure, flight.operation.action.is_write());
@@ -152,7 +152,7 @@ impl Coordinator {
     }
 
     /// Hands the operations of a proposer that was outbid to the key's first replica, if the other
-    /// proposer may be in another region. Across an ocean, two would hinder each other for long.
+    /// proposer may be in another region. Across a WAN, two would hinder each other for long.
     fn yield_key(&mut self, key: u64, cx: &mut Context<'_>) {
         let Some(serial) = self.serial.get(key) else {
             return;

@@ -254,7 +254,7 @@ impl Coordinator {
         serial.operations -= 1;
         serial.operation_bytes -= flight.operation.byte_len();
         // Without a clock this node has done nothing. The node that handed the operation over knows
-        // whether it was tried, and goes on with another one.
+        // whether it was tried, and continues with another one.
         let continues =
             matches!(ending, Ending::Clock(_)) && matches!(flight.requester, Requester::Peer(_));
         let is_shed = matches!(ending, Ending::Crowded) && is_told_why(&flight.operation, cx);

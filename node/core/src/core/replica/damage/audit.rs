@@ -174,7 +174,7 @@ impl ChunkAudit {
     /// Takes the result of a step, and has the missing chunks fetched.
     pub(crate) fn resume(&mut self, found: Audited, engine: &Engine) {
         (self.progress, self.is_running) = (found.progress, false);
-        let has_room = !engine.is_disk_full() && !engine.is_poisoned();
+        let has_space = !engine.is_disk_full() && !engine.is_poisoned();
         for (upload, lack) in found.uploads {
             self.doubt(upload);
             let Ok((key, mut missing)) = lack else {
@@ -192,7 +192,7 @@ impl ChunkAudit {
                 let (keyspace, key) = (upload.keyspace.0, key.escape_ascii());
                 warn!(keyspace, %key, count, "chunks are damaged or missing; fetching them");
             }
-            for chunk in missing.into_iter().filter(|_| has_room) {
+            for chunk in missing.into_iter().filter(|_| has_space) {
                 self.miss(upload.keyspace, chunk);
             }
         }

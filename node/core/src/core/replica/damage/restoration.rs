@@ -48,7 +48,7 @@ impl Restoration {
 }
 
 impl Replica {
-    /// Begins a step of a restoration. Returns `false` if there is no room for it now.
+    /// Begins a step of a restoration. Returns `false` if there is no capacity for it now.
     pub(crate) fn restore(&mut self, next: Restoration, wall: Millis, is_confirmed: bool) -> bool {
         let stored_at = self.cuts.stored_at(wall, is_confirmed) + LONGEST_STEP;
         self.defer(Work::Inspect(Inspection::Restore(next, stored_at)))
