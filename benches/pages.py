@@ -36,6 +36,8 @@ HEADLINES = {
         3,
         {
             "Load": "load",
+            "Load, p99.9 of 1,000 puts": "tail latency",
+            "Load, write amplification": "write efficiency",
             "Random gets": "get",
             "Space amplification, five overwrites": "space efficiency",
         },

@@ -51,7 +51,10 @@ enum RawTask {
     },
     /// List the tokens with their rights
     List,
-    /// Revoke a token. All nodes reject it within 5 seconds
+    /// Revoke a token
+    ///
+    /// Nodes reject it within 5 seconds. During an outage, a node may accept it for another hour,
+    /// and an isolated region until it reconnects.
     Revoke {
         /// Name of the token
         name: String,

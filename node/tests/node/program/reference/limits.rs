@@ -93,6 +93,7 @@ fn the_page_has_the_real_limits() {
     let partitions = || (0..=u8::MAX).filter_map(|bits| Some(Partitioning::new(bits).ok()?.count()));
     let (fewest, most) = (partitions().min().expect("some"), partitions().max().expect("some"));
     let seconds = |folder, name| time(Duration::from_secs(constant(folder, name)));
+    let days = |folder, name| format!("{} days", count(constant(folder, name) / 86_400));
 
     let page = &mut Page::new("Limits");
     page.text(
@@ -149,6 +150,26 @@ fn the_page_has_the_real_limits() {
         ("Keys in a page of a scan", count(constant("interfaces/http/src", "MAX_LIMIT")), "Continue with the cursor"),
         ("Keys that one request deletes by prefix", count(constant("interfaces/http/src", "MAX_DELETED")), "Continue with the cursor"),
         ("Attributes returned as response headers", count(constant("interfaces/http/src/request", "MAX_COUNT")), "`X-Dunlin-Attrs-Omitted` counts the others"),
+    ]);
+    section(page, "S3", &[
+        ("Parts of a multipart upload", count(constant("interfaces/s3/src", "MAX_PARTS")), ""),
+        ("Lifetime of an unfinished upload", days("interfaces/s3/src", "LIFETIME"), ""),
+        ("Validity of a presigned URL", days("interfaces/s3/src", "MAX_EXPIRY_SECONDS"), ""),
+        ("Metadata of an object", format!("{}, in {} headers", bytes(constant("interfaces/s3/src", "MAX_USER_METADATA")), count(constant("interfaces/s3/src", "MAX_METADATA_FIELDS"))), ""),
+        ("XML body", bytes(constant("interfaces/s3/src/wire", "MAX_BYTES")), ""),
+        ("Items in a page of a list", count(constant("interfaces/s3/src", "MAX_ITEMS")), ""),
+        ("Keys of a DeleteObjects", count(constant("interfaces/s3/src", "MAX_DELETES")), ""),
+        ("CORS rules of a bucket", count(constant("interfaces/s3/src", "MAX_RULES")), ""),
+    ]);
+    section(page, "Redis", &[
+        ("String", bytes(dunlin_redis::Config::default().max_value_len), "`redis.max_value_bytes`. Less on small machines"),
+        ("Hash", bytes(WHOLE_LEN), ""),
+        ("Keys in a page of `SCAN`", count(constant("interfaces/redis/src/command", "MAX_COUNT")), ""),
+        ("Source of a script", bytes(constant("interfaces/redis/src/lua", "MAX_SOURCE_LEN")), ""),
+        ("Memory of a script", bytes(constant("interfaces/redis/src/lua", "MAX_MEMORY")), ""),
+        ("Instructions of a script", count(constant("interfaces/redis/src/lua", "MAX_INSTRUCTIONS")), ""),
+        ("Run time of a script", seconds("interfaces/redis/src/lua", "MAX_TIME"), "Approximate"),
+        ("Stored scripts of a token or certificate", format!("{}, with {}", count(constant("interfaces/redis/src/session", "MAX_SCRIPTS")), bytes(constant("interfaces/redis/src/session", "MAX_BYTES"))), ""),
     ]);
     page.assert_is("docs/reference/limits.md");
 }
