@@ -1,6 +1,6 @@
 """Seeded random commands must get the same replies from Dunlin and from Valkey.
 
-The generator and `normal` avoid only the differences that docs/redis.md lists.
+The generator and `normal` avoid only the differences that the manual lists.
 DUNLIN_REDIS_SEEDS sets the number of seeds.
 """
 

@@ -56,7 +56,7 @@ const VARIABLES: &[(&str, &str)] = &[
     ),
     (
         "OTEL_EXPORTER_OTLP_ENDPOINT",
-        "The collector to which a node sends traces. Nodes also read [other `OTEL_` variables](docs/tracing.md#variables)",
+        "The collector to which a node sends traces. Nodes also read [other `OTEL_` variables](docs/reference/monitoring.md#variables)",
     ),
     ("NO_COLOR", "If set, the help and the log have no colours"),
     (
@@ -211,7 +211,7 @@ fn the_variables_are_those_that_the_code_reads() {
     }
     // Libraries read these.
     read.extend(["NO_COLOR", "NOTIFY_SOCKET"].map(str::to_owned));
-    // This one stands for all that docs/tracing.md lists.
+    // This one stands for all that docs/reference/monitoring.md lists.
     read.insert("OTEL_EXPORTER_OTLP_ENDPOINT".to_owned());
     let listed = VARIABLES.iter().map(|(name, _)| name.to_string());
     assert_eq!(read, listed.collect(), "VARIABLES has to list them");

@@ -113,7 +113,7 @@ impl Settings {
             resource,
         };
         variables.ignore_unread(
-            "not supported, or not applicable to this endpoint and sampler (docs/tracing.md)",
+            "not supported, or not applicable to this endpoint and sampler (docs/reference/monitoring.md)",
         );
         Ok(Some(settings))
     }

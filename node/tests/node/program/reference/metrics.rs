@@ -12,7 +12,7 @@ const LABELS: &[(&str, &str)] = &[
     ("cache", "`entries` or `blocks`"),
     (
         "cause",
-        "Why spans were [dropped](docs/tracing.md#when-the-collector-fails): `open`, `queue` or `collector`",
+        "Why spans were [dropped](docs/reference/monitoring.md#when-the-collector-fails): `open`, `queue` or `collector`",
     ),
     (
         "call",
