@@ -203,10 +203,7 @@ impl Memtable {
 
     /// Whether anything is held of a partition that `is_wanted` names.
     pub(crate) fn holds(&self, is_wanted: impl Fn(PartitionId) -> bool) -> bool {
-        self.shards.iter().any(|shard| {
-            let mut shard = shard
-                .lock()
-                .expect("no thread panics while it holds a shard");
+        self.lock_each().any(|mut shard| {
             let mut held = self.digests(&mut shard).iter();
             held.any(|([p0, p1, ..], _)| is_wanted(PartitionId(u16::from_be_bytes([p0, p1]))))
         })
@@ -224,10 +221,7 @@ impl Memtable {
         is_counted: &dyn Fn(PartitionId, KeyspaceId) -> bool,
     ) -> BTreeMap<KeyspaceId, Size> {
         let mut sizes = BTreeMap::new();
-        for shard in &self.shards {
-            let mut shard = shard
-                .lock()
-                .expect("no thread panics while it holds a shard");
+        for mut shard in self.lock_each() {
             self.digests(&mut shard).measure(is_counted, &mut sizes);
         }
         sizes
@@ -239,8 +233,7 @@ impl Memtable {
         is_wanted: &dyn Fn(KeyspaceId, &Summary) -> bool,
     ) -> Vec<(KeyspaceId, PartitionId)> {
         let mut found = Vec::new();
-        for number in 0..self.shards.len() {
-            let mut shard = self.lock_shard(number);
+        for mut shard in self.lock_each() {
             for ([high, low, keyspace @ ..], summary) in self.digests(&mut shard).iter() {
                 let keyspace = KeyspaceId(u32::from_be_bytes(keyspace));
                 if is_wanted(keyspace, &summary) {
@@ -280,12 +273,7 @@ impl Memtable {
     /// How many lookups found their key in the cache, and how many fell through to frozen memtables
     /// and tables.
     pub(crate) fn hot_looks(&self) -> (u64, u64) {
-        let shards = self.shards.iter().map(|shard| {
-            shard
-                .lock()
-                .expect("no thread panics while it holds a shard")
-        });
-        shards.fold((0, 0), |(hits, misses), shard| {
+        self.lock_each().fold((0, 0), |(hits, misses), shard| {
             (hits + shard.cache.hits, misses + shard.cache.misses)
         })
     }
@@ -349,32 +337,24 @@ impl Memtable {
 
     /// Removes a pin.
     pub(crate) fn unpin(&self, pin: &Arc<Pin>) {
-        for shard in &self.shards {
-            let mut shard = shard
-                .lock()
-                .expect("no thread panics while it holds a shard");
+        for mut shard in self.lock_each() {
             shard.pins.retain(|other| !Arc::ptr_eq(other, pin));
         }
     }
 
+    /// Locks each shard when the iterator reaches it.
+    fn lock_each(&self) -> impl Iterator<Item = MutexGuard<'_, Shard>> {
+        (0..self.shards.len()).map(|number| self.lock_shard(number))
+    }
+
     fn lock_all(&self) -> Vec<MutexGuard<'_, Shard>> {
-        self.shards
-            .iter()
-            .map(|shard| {
-                shard
-                    .lock()
-                    .expect("no thread panics while it holds a shard")
-            })
-            .collect()
+        self.lock_each().collect()
     }
 
     /// The canary: an acceptor that forgets its promises and accepts at a restart. The simulator
     /// must notice.
     pub(crate) fn forget_votes(&self) {
-        for shard in &self.shards {
-            let mut shard = shard
-                .lock()
-                .expect("no thread panics while it holds a shard");
+        for mut shard in self.lock_each() {
             for number in 0..shard.slots.len() as u32 {
                 let mut body = Vec::new();
                 if let Ok(mut indexed) = crate::index::indexed::Indexed::decode(shard.body(number))
