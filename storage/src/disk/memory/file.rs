@@ -24,6 +24,11 @@ impl MemoryFile {
         Ok(state)
     }
 
+    fn len_in(&self, state: &State) -> io::Result<u64> {
+        let inode = state.files.get(&self.file).ok_or(io::ErrorKind::NotFound)?;
+        Ok(inode.bytes.len() as u64)
+    }
+
     fn read(&self, state: &mut State, offset: u64, buffer: &mut [u8]) -> io::Result<usize> {
         state.check()?;
         state.reads += 1;
@@ -179,12 +184,7 @@ impl DiskFile for MemoryFile {
     fn sync(&self) -> io::Result<()> {
         let state = &mut *self.lock()?;
         state.operate()?;
-        let len = state
-            .files
-            .get(&self.file)
-            .ok_or(io::ErrorKind::NotFound)?
-            .bytes
-            .len() as u64;
+        let len = self.len_in(state)?;
         let has_space = state.reach(self.file, len) == len;
         let fails = is_due(&mut state.faults.sync);
         let inode = state
@@ -212,12 +212,7 @@ impl DiskFile for MemoryFile {
     fn len(&self) -> io::Result<u64> {
         let state = self.lock()?;
         state.check()?;
-        Ok(state
-            .files
-            .get(&self.file)
-            .ok_or(io::ErrorKind::NotFound)?
-            .bytes
-            .len() as u64)
+        self.len_in(&state)
     }
 
     fn truncate(&self, len: u64) -> io::Result<()> {
@@ -241,12 +236,7 @@ impl DiskFile for MemoryFile {
         }
         let end = offset + len;
         let reach = state.reach(self.file, end);
-        let present = state
-            .files
-            .get(&self.file)
-            .ok_or(io::ErrorKind::NotFound)?
-            .bytes
-            .len() as u64;
+        let present = self.len_in(state)?;
         // The part that fits stays allocated, even if the rest does not fit.
         self.change(state, Change::Resize(reach.max(present)), true)?;
         if reach < end { Err(full()) } else { Ok(()) }
