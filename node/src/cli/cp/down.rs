@@ -10,7 +10,7 @@ use dunlin_protocol::{Key, NodeId, Status};
 use tokio::task::JoinSet;
 
 use super::local::{Target, safe_path};
-use super::{Done, HASH, IN_FLIGHT, Remote, Tally, acquire_permit};
+use super::{Done, HASH, IN_FLIGHT, Remote, Tally, acquire_permit, count_finished, join};
 use crate::cli::data::values::save;
 use crate::cli::failure::Failure;
 use crate::cli::terminal::progress::{Meter, Progress};
@@ -77,11 +77,7 @@ pub(super) async fn run(
                 join(&mut tasks, &mut tally, progress).await?;
             }
             tasks.spawn(boxed(copy(remote.clone(), key, file, true, true)));
-            while let Some(joined) = tasks.try_join_next() {
-                joined
-                    .map_err(|e| Failure::local(e.to_string()))?
-                    .count(&mut tally, progress);
-            }
+            count_finished(&mut tasks, &mut tally, progress)?;
         }
     }
     while !tasks.is_empty() {
@@ -96,19 +92,6 @@ pub(super) async fn run(
         return Err(Failure::new(Status::NotFound, message));
     }
     Ok(tally)
-}
-
-async fn join(
-    tasks: &mut JoinSet<Done>,
-    tally: &mut Tally,
-    progress: &Progress,
-) -> Result<(), Failure> {
-    if let Some(joined) = tasks.join_next().await {
-        joined
-            .map_err(|e| Failure::local(e.to_string()))?
-            .count(tally, progress);
-    }
-    Ok(())
 }
 
 /// Returns the file for a single key: `target` itself, or the last part of the key's name in it if

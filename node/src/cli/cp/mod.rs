@@ -9,6 +9,7 @@ mod up;
 use dunlin_client::{Client, Consistency};
 use dunlin_protocol::{Status, WHOLE_LEN};
 use tokio::sync::{Semaphore, SemaphorePermit};
+use tokio::task::JoinSet;
 
 use super::context::with_client;
 use super::failure::Failure;
@@ -202,6 +203,32 @@ async fn acquire_permit(len: u64) -> Option<SemaphorePermit<'static>> {
     } else {
         None
     }
+}
+
+/// Waits for one copy to end, and counts it.
+async fn join(
+    tasks: &mut JoinSet<Done>,
+    tally: &mut Tally,
+    progress: &Progress,
+) -> Result<(), Failure> {
+    if let Some(joined) = tasks.join_next().await {
+        let ended = joined.map_err(|e| Failure::local(e.to_string()))?;
+        ended.count(tally, progress);
+    }
+    Ok(())
+}
+
+/// Counts finished copies at once, so that the bar is up to date.
+fn count_finished(
+    tasks: &mut JoinSet<Done>,
+    tally: &mut Tally,
+    progress: &Progress,
+) -> Result<(), Failure> {
+    while let Some(joined) = tasks.try_join_next() {
+        let ended = joined.map_err(|e| Failure::local(e.to_string()))?;
+        ended.count(tally, progress);
+    }
+    Ok(())
 }
 
 /// How the copy of one file ended.

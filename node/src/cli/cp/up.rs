@@ -13,7 +13,7 @@ use dunlin_protocol::{Key, Status, WHOLE_LEN};
 use tokio::task::JoinSet;
 
 use super::local::{Found, Walk};
-use super::{Done, HASH, IN_FLIGHT, Remote, Tally, acquire_permit};
+use super::{Done, HASH, IN_FLIGHT, Remote, Tally, acquire_permit, count_finished, join};
 use crate::cli::data::values::{Input, blocking, hex};
 use crate::cli::failure::Failure;
 use crate::cli::terminal::progress::{Meter, Progress};
@@ -102,30 +102,12 @@ pub(super) async fn run(
             }
             Some(_) => tasks.spawn(boxed(copy(remote, file, key))),
         };
-        // Count finished copies at once, so that the bar is up to date.
-        while let Some(joined) = tasks.try_join_next() {
-            joined
-                .map_err(|e| Failure::local(e.to_string()))?
-                .count(&mut tally, progress);
-        }
+        count_finished(&mut tasks, &mut tally, progress)?;
     }
     while !tasks.is_empty() {
         join(&mut tasks, &mut tally, progress).await?;
     }
     Ok(tally)
-}
-
-async fn join(
-    tasks: &mut JoinSet<Done>,
-    tally: &mut Tally,
-    progress: &Progress,
-) -> Result<(), Failure> {
-    if let Some(joined) = tasks.join_next().await {
-        joined
-            .map_err(|e| Failure::local(e.to_string()))?
-            .count(tally, progress);
-    }
-    Ok(())
 }
 
 /// Returns how a copy ends that may not begin, because it would replace a lock.
