@@ -168,15 +168,9 @@ async fn shown<T>(
             sleep(LOOK).await;
         }
     };
-    let interrupted = async {
-        // The shell handles Ctrl-C itself.
-        if common.at_prompt || tokio::signal::ctrl_c().await.is_err() {
-            std::future::pending::<()>().await;
-        }
-    };
     let ended = tokio::select! {
         biased;
-        () = interrupted => Err(Failure::local(
+        () = common.interrupted() => Err(Failure::local(
             "interrupted, which does no harm. Run the same command again to resume",
         )
         .fact("interrupted", true)),

@@ -111,7 +111,7 @@ pub(crate) async fn run(common: &Common, task: Export, output: &mut Output) -> R
     let exported = tokio::select! {
         biased;
         exported = write(common, &task, file, common.json, cannot) => exported,
-        failure = interruption(common) => Err(failure),
+        () = common.interrupted() => Err(Failure::local("interrupted")),
     };
     let exported = exported.map_err(|failure| {
         if destination.is_stream() {
@@ -169,12 +169,4 @@ fn summary(exported: Exported) -> String {
 /// Returns stdout as a file, which another thread can write to.
 pub(crate) fn stdout() -> io::Result<File> {
     Ok(io::stdout().as_fd().try_clone_to_owned()?.into())
-}
-
-/// Waits for Ctrl-C. The shell handles that itself.
-pub(crate) async fn interruption(common: &Common) -> Failure {
-    if common.at_prompt || tokio::signal::ctrl_c().await.is_err() {
-        std::future::pending::<()>().await;
-    }
-    Failure::local("interrupted")
 }

@@ -133,12 +133,6 @@ pub(crate) async fn send(
     output: &mut Output,
 ) -> Result<Uploaded, Failure> {
     let upload = put.upload_id();
-    let interrupted = async {
-        // The shell handles Ctrl-C itself.
-        if common.at_prompt || tokio::signal::ctrl_c().await.is_err() {
-            std::future::pending::<()>().await;
-        }
-    };
     let sending = async {
         if wants_receipt {
             put.with_regional_receipt().await
@@ -151,7 +145,7 @@ pub(crate) async fn send(
         (stored, receipt) = sending => {
             receipt::show(stored.map_err(|error| error.reason), receipt, output)
         }
-        () = interrupted => Err(Failure::local("interrupted. The key is unchanged")),
+        () = common.interrupted() => Err(Failure::local("interrupted. The key is unchanged")),
     };
     meter.finish(ended.as_ref().ok().map(|uploaded| &uploaded.hash));
     ended.map_err(|failure| {

@@ -22,7 +22,7 @@ use tokio::sync::mpsc;
 use self::repeats::{Repeats, Shown};
 use super::context::with_client;
 use super::failure::{Failure, how_to_retry};
-use crate::cli::data::export::{interruption, stdout};
+use crate::cli::data::export::stdout;
 use crate::cli::data::values::blocking;
 use crate::cli::syntax::command::{Common, level, ttl};
 use crate::cli::terminal::output::{Output, counted, done, human_bytes};
@@ -271,7 +271,7 @@ pub(crate) async fn run(common: &Common, task: Import, output: &mut Output) -> R
             tokio::select! {
                 biased;
                 imported = imported => imported.map(drop).map_err(|error| stopped(&name, error)),
-                failure = interruption(common) => Err(failure),
+                () = common.interrupted() => Err(Failure::local("interrupted")),
             }
         });
         Box::pin(stored).await

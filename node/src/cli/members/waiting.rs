@@ -26,17 +26,11 @@ pub(super) async fn wait(
     client: &Client,
     leaving: Option<NodeId>,
 ) -> Result<(), Failure> {
-    let interrupted = async {
-        // The shell handles Ctrl-C itself.
-        if common.at_prompt || tokio::signal::ctrl_c().await.is_err() {
-            std::future::pending::<()>().await;
-        }
-    };
     let progress = Progress::new(common.json, "partitions");
     let ended = tokio::select! {
         biased;
         ended = watch(common, client, leaving, &progress) => ended,
-        () = interrupted => {
+        () = common.interrupted() => {
             let message = "interrupted, which does no harm: rebalancing continues. `dunlin node wait` waits again";
             Err(Failure::local(message))
         }

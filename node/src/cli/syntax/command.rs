@@ -197,6 +197,13 @@ impl Common {
             dunlin_node::admin::members::CHANGE_TIMEOUT
         }
     }
+
+    /// Waits for Ctrl-C. Never returns in the shell, which handles Ctrl-C itself.
+    pub(crate) async fn interrupted(&self) {
+        if self.at_prompt || tokio::signal::ctrl_c().await.is_err() {
+            std::future::pending::<()>().await;
+        }
+    }
 }
 
 impl TryFrom<Args> for Command {
