@@ -4,6 +4,7 @@ use std::io;
 
 use dunlin_protocol::codec::DecodeError;
 use dunlin_protocol::frame::FrameError;
+use dunlin_protocol::message::ReplyBody;
 use dunlin_protocol::phrase::KEYSPACE_CHANGED;
 use dunlin_protocol::{
     Counts, InvalidTopology, Key, KeyError, KeyspaceId, OpId, Outcome, Stamp, Status, Topology,
@@ -135,6 +136,14 @@ impl Error {
 
     pub(crate) fn refused(status: Status, message: impl Into<String>) -> Self {
         Self::of(Outcome::because(status, message))
+    }
+
+    /// Returns the error of an unexpected reply: its outcome, or else `BAD_FRAME` with `message`.
+    pub(crate) fn of_reply(body: ReplyBody, message: &str) -> Self {
+        match body {
+            ReplyBody::Outcome(outcome) => Self::of(outcome),
+            _ => Self::refused(Status::BadFrame, message),
+        }
     }
 
     /// Returns the error of a change of the topology that may have been made.

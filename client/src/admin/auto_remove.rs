@@ -51,8 +51,7 @@ impl Client {
         let request = ClientRequest::AutoRemove;
         match self.core.ask(&request, vec![node], timeout).await?.body {
             ReplyBody::AutoRemove(status) => Ok(*status),
-            ReplyBody::Outcome(outcome) => Err(Error::of(outcome)),
-            _ => Err(Error::refused(Status::BadFrame, "the answer has no status")),
+            other => Err(Error::of_reply(other, "the answer has no status")),
         }
     }
 }

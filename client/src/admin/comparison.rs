@@ -353,8 +353,7 @@ impl Client {
         let reply = self.core.ask(&request, vec![node], timeout).await;
         match reply.map_err(|error| away(node, &error))?.body {
             ReplyBody::ReplicaPage(page) => Ok(page),
-            ReplyBody::Outcome(outcome) => Err(Error::of(outcome)),
-            _ => Err(Error::refused(Status::BadFrame, "the answer is not a page")),
+            other => Err(Error::of_reply(other, "the answer is not a page")),
         }
     }
 }

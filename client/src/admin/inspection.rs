@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use dunlin_protocol::message::{Activity, ClientRequest, DiskSpace, ReplicaScan, ReplyBody, Unit};
 use dunlin_protocol::register::View;
-use dunlin_protocol::{Key, Millis, NodeId, PartitionId, Replicas, Stamp, Status};
+use dunlin_protocol::{Key, Millis, NodeId, PartitionId, Replicas, Stamp};
 use tokio::task::JoinSet;
 
 use crate::admin::comparison::{lacks, scan_of};
@@ -62,8 +62,7 @@ impl Client {
         let request = ClientRequest::Activity;
         match self.core.ask(&request, vec![node], timeout).await?.body {
             ReplyBody::Activity(activity) => Ok(*activity),
-            ReplyBody::Outcome(outcome) => Err(Error::of(outcome)),
-            _ => Err(Error::refused(Status::BadFrame, "the answer has no counts")),
+            other => Err(Error::of_reply(other, "the answer has no counts")),
         }
     }
 
@@ -79,8 +78,7 @@ impl Client {
         let request = ClientRequest::DiskSpace;
         match self.core.ask(&request, vec![node], timeout).await?.body {
             ReplyBody::DiskSpace(space) => Ok(space),
-            ReplyBody::Outcome(outcome) => Err(Error::of(outcome)),
-            _ => Err(Error::refused(Status::BadFrame, "the answer has no sizes")),
+            other => Err(Error::of_reply(other, "the answer has no sizes")),
         }
     }
 
@@ -98,10 +96,7 @@ impl Client {
         let key = Key::new(key.into_bytes()?)?;
         let topology = self.topology_with(&[self.keyspace()]).await?;
         self.check_unrenamed(&topology)?;
-        let unknown = || {
-            let why = format!("no keyspace is named `{}`", self.keyspace());
-            Error::refused(Status::UnknownKeyspace, why)
-        };
+        let unknown = || Error::no_keyspace(self.keyspace());
         let keyspace = topology.keyspace_named(self.keyspace());
         let keyspace = keyspace.ok_or_else(unknown)?.id;
         let partition = topology.partition_of(keyspace, key.as_bytes());
@@ -148,8 +143,7 @@ impl Client {
             ReplyBody::ReplicaPage(mut page) => {
                 Ok(page.entries.pop().map_or_else(View::absent, |it| it.view))
             }
-            ReplyBody::Outcome(outcome) => Err(Error::of(outcome)),
-            _ => Err(Error::refused(Status::BadFrame, "the answer is not a page")),
+            other => Err(Error::of_reply(other, "the answer is not a page")),
         }
     }
 }

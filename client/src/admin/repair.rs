@@ -66,8 +66,7 @@ impl Client {
         match self.core.ask(&request, vec![node], timeout).await?.body {
             ReplyBody::Recovery(status) => Ok(Some(*status)),
             ReplyBody::Outcome(it) if it.status == Status::VersionMismatch => Ok(None),
-            ReplyBody::Outcome(outcome) => Err(Error::of(outcome)),
-            _ => Err(Error::refused(Status::BadFrame, "the answer has no status")),
+            other => Err(Error::of_reply(other, "the answer has no status")),
         }
     }
 
@@ -171,8 +170,7 @@ impl Client {
             ReplyBody::Outcome(outcome) if outcome.status == Status::VersionMismatch => {
                 Ok((RepairStatus::default(), None))
             }
-            ReplyBody::Outcome(outcome) => Err(Error::of(outcome)),
-            _ => Err(Error::refused(Status::BadFrame, "the answer names no lag")),
+            other => Err(Error::of_reply(other, "the answer names no lag")),
         }
     }
 }
@@ -214,10 +212,7 @@ pub(crate) fn chosen(topology: &Topology, name: Option<&str>) -> Result<Vec<Keys
         return Ok(topology.live_keyspaces().cloned().collect());
     };
     let found = topology.keyspace_named(name).map(|it| vec![it.clone()]);
-    found.ok_or_else(|| {
-        let why = format!("no keyspace is named `{name}`");
-        Error::refused(Status::UnknownKeyspace, why)
-    })
+    found.ok_or_else(|| Error::no_keyspace(name))
 }
 
 /// Returns for each node those of the keyspaces of which it holds a partition, or shall hold one.

@@ -207,11 +207,7 @@ impl Client {
                     cluster: first,
                 })
             }
-            ReplyBody::Outcome(outcome) => Err(Error::of(outcome)),
-            _ => Err(Error::refused(
-                Status::BadFrame,
-                "the answer names no versions",
-            )),
+            other => Err(Error::of_reply(other, "the answer names no versions")),
         }
     }
 }

@@ -500,11 +500,7 @@ impl Client {
             ReplyBody::Outcome(outcome) if outcome.status.is_indefinite() => {
                 Err(Error::of_change(outcome))
             }
-            ReplyBody::Outcome(outcome) => Err(Error::of(outcome)),
-            _ => {
-                let message = "the answer is not an outcome";
-                Err(Error::refused(Status::BadFrame, message))
-            }
+            other => Err(Error::of_reply(other, "the answer is not an outcome")),
         }
     }
 
@@ -519,11 +515,7 @@ impl Client {
         let request = ClientRequest::Join(joining);
         match self.core.ask(&request, nodes, timeout).await?.body {
             ReplyBody::Admission(admission) => Ok(admission),
-            ReplyBody::Outcome(outcome) => Err(Error::of(outcome)),
-            _ => {
-                let message = "the answer is not an admission";
-                Err(Error::refused(Status::BadFrame, message))
-            }
+            other => Err(Error::of_reply(other, "the answer is not an admission")),
         }
     }
 

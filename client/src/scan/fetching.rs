@@ -150,8 +150,7 @@ impl Pages {
                         seen: counted.seen,
                     })
                 }
-                Ok(ReplyBody::Outcome(outcome)) => Err(Error::of(outcome)),
-                Ok(_) => Err(Error::refused(Status::BadFrame, "the answer is not a page")),
+                Ok(other) => Err(Error::of_reply(other, "the answer is not a page")),
                 Err(error) => Err(error),
             };
             if let (Ok(page), Consistency::Session) = (&page, consistency) {
