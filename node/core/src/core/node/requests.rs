@@ -120,12 +120,12 @@ impl Node {
             }
             ClientRequest::ScanSorted(scan, at, direction) => {
                 self.with_coordinator(now, out, |c, cx| {
-                    c.scan_sorted(caller(), scan, at, direction, cx)
+                    c.scan_sorted(caller(), scan, at, direction, false, cx)
                 })
             }
             ClientRequest::ScanAttributes(scan, at, direction) => {
                 self.with_coordinator(now, out, |c, cx| {
-                    c.scan_attributes(caller(), scan, at, direction, cx)
+                    c.scan_sorted(caller(), scan, at, direction, true, cx)
                 })
             }
             ClientRequest::Count(scan, at) => {

@@ -43,36 +43,20 @@ impl Coordinator {
         self.begin_scan(caller, request, consistency, Kind::Unsorted, cx);
     }
 
-    /// Checks a client's sorted scan and starts it.
+    /// Checks a client's sorted scan and starts it. With `attributes_only`, its values are empty.
     pub(crate) fn scan_sorted(
         &mut self,
         caller: Caller,
         request: ScanRequest,
         consistency: Option<Consistency>,
         direction: Direction,
+        attributes_only: bool,
         cx: &mut Context<'_>,
     ) {
         let kind = Kind::Sorted {
             direction,
             boost: 1,
-            attributes_only: false,
-        };
-        self.begin_scan(caller, request, consistency, kind, cx);
-    }
-
-    /// Like [`scan_sorted`](Self::scan_sorted), with attributes and empty values.
-    pub(crate) fn scan_attributes(
-        &mut self,
-        caller: Caller,
-        request: ScanRequest,
-        consistency: Option<Consistency>,
-        direction: Direction,
-        cx: &mut Context<'_>,
-    ) {
-        let kind = Kind::Sorted {
-            direction,
-            boost: 1,
-            attributes_only: true,
+            attributes_only,
         };
         self.begin_scan(caller, request, consistency, kind, cx);
     }
