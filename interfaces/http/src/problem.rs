@@ -71,11 +71,7 @@ struct Current {
 impl Problem {
     /// Creates a problem from a status of the cluster. `message` adds the details.
     pub(crate) fn of(status: Status, message: impl Into<String>) -> Self {
-        Self::from(Error::Refused {
-            status,
-            message: message.into(),
-            counts: Counts::default(),
-        })
+        Self::from(dunlin_front::refusal(status, message))
     }
 
     /// Creates the problem of an invalid request.
