@@ -20,6 +20,7 @@ mod fixture;
 mod foreign_files;
 mod full;
 mod garbage;
+mod intercepted;
 mod pace;
 mod pinned;
 mod purge;

@@ -1,6 +1,5 @@
 //! Many threads that use one engine.
 
-use std::io;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Condvar, Mutex, OnceLock};
 use std::thread;
@@ -8,8 +7,9 @@ use std::time::Duration;
 
 use dunlin_protocol::register::Change;
 use dunlin_protocol::{KeyspaceId, Millis, PartitionId};
-use dunlin_storage::{Disk, DiskFile, Engine, FileDisk, MemoryDisk, Options, ScanRange};
+use dunlin_storage::{Engine, FileDisk, MemoryDisk, Options, ScanRange};
 
+use crate::intercepted::{Call, Intercepted};
 use crate::support::{
     SMALL, TINY, change, flush, key, look, maintain, record, stamp, store, value,
 };
@@ -223,105 +223,22 @@ fn moved_records_are_found() {
 
 type Hook = Arc<OnceLock<Box<dyn Fn() + Send + Sync>>>;
 
-/// A disk that calls a hook in the middle of each write and sync of the log, and when a check opens
-/// one of its files, or in each read of a table.
-struct Hooked {
-    disk: MemoryDisk,
-    hook: Hook,
-    of_tables: bool,
-}
-
-struct HookedFile {
-    file: Arc<dyn DiskFile>,
-    hook: Hook,
-    of_tables: bool,
-}
-
-impl Hooked {
-    fn wrap(&self, name: &str, file: Arc<dyn DiskFile>) -> Arc<dyn DiskFile> {
-        if name.ends_with(if self.of_tables { ".tbl" } else { ".seg" }) {
-            Arc::new(HookedFile {
-                file,
-                hook: self.hook.clone(),
-                of_tables: self.of_tables,
-            })
-        } else {
-            file
-        }
-    }
-}
-
-impl Disk for Hooked {
-    fn create(&self, name: &str) -> io::Result<Arc<dyn DiskFile>> {
-        Ok(self.wrap(name, self.disk.create(name)?))
-    }
-    fn open(&self, name: &str) -> io::Result<Arc<dyn DiskFile>> {
-        if let Some(hook) = self
-            .hook
-            .get()
-            .filter(|_| !self.of_tables && name.ends_with(".seg"))
-        {
+/// Returns a disk that calls a hook in the middle of each write and sync of the log, and when a
+/// check opens one of its files. With `of_tables`, it calls it in each read of a table instead.
+fn hooked(disk: MemoryDisk, hook: Hook, of_tables: bool) -> Intercepted {
+    Intercepted::new(disk, move |call, name| {
+        let is_due = match call {
+            Call::Read => of_tables && name.ends_with(".tbl"),
+            Call::Open | Call::Write | Call::Sync | Call::Resize => {
+                !of_tables && name.ends_with(".seg")
+            }
+            _ => false,
+        };
+        if is_due && let Some(hook) = hook.get() {
             hook();
         }
-        Ok(self.wrap(name, self.disk.open(name)?))
-    }
-    fn rename(&self, from: &str, to: &str) -> io::Result<()> {
-        self.disk.rename(from, to)
-    }
-    fn link(&self, from: &str, to: &str) -> io::Result<()> {
-        self.disk.link(from, to)
-    }
-    fn make_dir(&self, dir: &str) -> io::Result<()> {
-        self.disk.make_dir(dir)
-    }
-    fn remove(&self, name: &str) -> io::Result<()> {
-        self.disk.remove(name)
-    }
-    fn list(&self, dir: &str) -> io::Result<Vec<String>> {
-        self.disk.list(dir)
-    }
-    fn sync_dir(&self, dir: &str) -> io::Result<()> {
-        self.disk.sync_dir(dir)
-    }
-}
-
-impl HookedFile {
-    fn call(&self, is_read: bool) {
-        if is_read == self.of_tables
-            && let Some(hook) = self.hook.get()
-        {
-            hook();
-        }
-    }
-}
-
-impl DiskFile for HookedFile {
-    fn read_at(&self, offset: u64, buffer: &mut [u8]) -> io::Result<usize> {
-        self.call(true);
-        self.file.read_at(offset, buffer)
-    }
-    fn try_read_at(&self, offset: u64, buffer: &mut [u8]) -> io::Result<Option<usize>> {
-        self.file.try_read_at(offset, buffer)
-    }
-    fn write_at(&self, offset: u64, bytes: &[u8]) -> io::Result<usize> {
-        self.call(false);
-        self.file.write_at(offset, bytes)
-    }
-    fn sync(&self) -> io::Result<()> {
-        self.call(false);
-        self.file.sync()
-    }
-    fn len(&self) -> io::Result<u64> {
-        self.file.len()
-    }
-    fn truncate(&self, len: u64) -> io::Result<()> {
-        self.call(false);
-        self.file.truncate(len)
-    }
-    fn preallocate(&self, offset: u64, len: u64) -> io::Result<()> {
-        self.call(false);
-        self.file.preallocate(offset, len)
-    }
+        Ok(())
+    })
 }
 
 /// Everything except the writer thread's step works in the middle of the writer thread's I/O, even
@@ -330,11 +247,7 @@ impl DiskFile for HookedFile {
 fn reads_and_updates_do_not_wait_for_writes_to_the_disk() {
     let hook = Hook::default();
     let disk = MemoryDisk::new();
-    let hooked = Hooked {
-        disk: disk.clone(),
-        hook: hook.clone(),
-        of_tables: false,
-    };
+    let hooked = hooked(disk.clone(), hook.clone(), false);
     let engine = Arc::new(Engine::open(Arc::new(hooked), SMALL).expect("opens").0);
     let in_hook = engine.clone();
     let taken = Arc::new(Mutex::new(1));
@@ -384,11 +297,7 @@ fn reads_and_updates_do_not_wait_for_writes_to_the_disk() {
 #[test]
 fn a_check_tolerates_that_the_log_enters_a_new_segment() {
     let hook = Hook::default();
-    let hooked = Hooked {
-        disk: MemoryDisk::new(),
-        hook: hook.clone(),
-        of_tables: false,
-    };
+    let hooked = hooked(MemoryDisk::new(), hook.clone(), false);
     let engine = Arc::new(Engine::open(Arc::new(hooked), SMALL).expect("opens").0);
     store(&engine, key(1, b"a"), &record(1, [3; 150])).expect("stores");
     let (in_hook, is_checking) = (engine.clone(), Arc::new(AtomicBool::new(false)));
@@ -428,11 +337,7 @@ fn an_entry_that_changes_during_a_read_is_not_cached() {
     let at = key(1, b"a");
     for (is_forgotten, is_flushed) in [(false, false), (false, true), (true, false), (true, true)] {
         let hook = Hook::default();
-        let hooked = Hooked {
-            disk: MemoryDisk::new(),
-            hook: hook.clone(),
-            of_tables: true,
-        };
+        let hooked = hooked(MemoryDisk::new(), hook.clone(), true);
         let engine = Arc::new(Engine::open(Arc::new(hooked), TINY).expect("opens").0);
         store(&engine, at, &record(1, b"old")).expect("stores");
         to_tables(&engine, 1);
@@ -478,11 +383,7 @@ fn an_entry_that_changes_during_a_read_is_not_cached() {
 fn a_rule_sees_what_changed_while_it_waited_for_the_disk() {
     let at = key(1, b"a");
     let hook = Hook::default();
-    let hooked = Hooked {
-        disk: MemoryDisk::new(),
-        hook: hook.clone(),
-        of_tables: true,
-    };
+    let hooked = hooked(MemoryDisk::new(), hook.clone(), true);
     let engine = Arc::new(Engine::open(Arc::new(hooked), TINY).expect("opens").0);
     store(&engine, at, &record(1, b"old")).expect("stores");
     to_tables(&engine, 1);

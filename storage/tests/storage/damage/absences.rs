@@ -1,12 +1,12 @@
 //! Files that are missing or unreadable at one opening, and back at the next.
 
-use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use dunlin_protocol::PartitionId;
-use dunlin_storage::{Disk, DiskFile, Engine, MemoryDisk, OpenError, Options, Recovery};
+use dunlin_storage::{Engine, MemoryDisk, OpenError, Options, Recovery};
 
+use crate::intercepted::Intercepted;
 use crate::support::{SMALL, flush, key, maintain, record, store};
 
 const EIO: i32 = 5;
@@ -67,39 +67,6 @@ fn count_kept(disk: &MemoryDisk, files: &[(String, Vec<u8>)]) -> usize {
             .any(|name| disk.contents(name).as_ref() == Some(contents))
     };
     files.iter().filter(is_kept).count()
-}
-
-/// A disk that fails to open the files for which a function returns an error number.
-struct Refusing<F>(MemoryDisk, F);
-
-impl<F: Fn(&str) -> Option<i32> + Send + Sync> Disk for Refusing<F> {
-    fn create(&self, name: &str) -> io::Result<Arc<dyn DiskFile>> {
-        self.0.create(name)
-    }
-    fn open(&self, name: &str) -> io::Result<Arc<dyn DiskFile>> {
-        match (self.1)(name) {
-            Some(errno) => Err(io::Error::from_raw_os_error(errno)),
-            None => self.0.open(name),
-        }
-    }
-    fn rename(&self, from: &str, to: &str) -> io::Result<()> {
-        self.0.rename(from, to)
-    }
-    fn link(&self, from: &str, to: &str) -> io::Result<()> {
-        self.0.link(from, to)
-    }
-    fn make_dir(&self, dir: &str) -> io::Result<()> {
-        self.0.make_dir(dir)
-    }
-    fn remove(&self, name: &str) -> io::Result<()> {
-        self.0.remove(name)
-    }
-    fn list(&self, dir: &str) -> io::Result<Vec<String>> {
-        self.0.list(dir)
-    }
-    fn sync_dir(&self, dir: &str) -> io::Result<()> {
-        self.0.sync_dir(dir)
-    }
 }
 
 #[test]
@@ -189,7 +156,7 @@ fn unreadable_files_are_kept() {
         );
 
         let copy = copy_of(&disk);
-        let lost = Refusing(copy.clone(), move |name: &str| {
+        let lost = Intercepted::refusing(copy.clone(), move |name: &str| {
             name.starts_with(dir).then_some(EUCLEAN)
         });
         let opened = Engine::open(Arc::new(lost), MANY_FILES);
@@ -215,7 +182,7 @@ fn a_file_that_fails_to_open_once_is_no_damage() {
         }
         let copy = copy_of(&disk);
         let (refused, is_due) = (name.clone(), AtomicBool::new(true));
-        let fails_once = Refusing(copy.clone(), move |name: &str| {
+        let fails_once = Intercepted::refusing(copy.clone(), move |name: &str| {
             (name == refused && is_due.swap(false, Ordering::Relaxed)).then_some(EIO)
         });
         let opened = Engine::open(Arc::new(fails_once), MANY_FILES);

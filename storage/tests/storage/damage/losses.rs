@@ -1,12 +1,12 @@
 //! Damage loses no more than it must: what else is lost with a broken file, and when a directory
 //! still opens.
 
-use std::io;
 use std::sync::Arc;
 
 use dunlin_protocol::PartitionId;
-use dunlin_storage::{Disk, DiskFile, Engine, MemoryDisk, Options};
+use dunlin_storage::{Engine, MemoryDisk, Options};
 
+use crate::intercepted::Intercepted;
 use crate::support::{SMALL, flush, key, look, maintain, record, store, tombstone, value};
 
 const LARGE: Options = Options {
@@ -168,41 +168,6 @@ fn rot_in_garbage_makes_no_partition_suspect_that_lost_nothing() {
     assert!(!suspects.contains(PartitionId(0)), "{suspects:?}");
 }
 
-/// A disk that has lost the inode of a file. ext4 reports that with EUCLEAN when the file is
-/// opened.
-struct Unclean(MemoryDisk, String);
-
-impl Disk for Unclean {
-    fn create(&self, name: &str) -> io::Result<Arc<dyn DiskFile>> {
-        self.0.create(name)
-    }
-    fn open(&self, name: &str) -> io::Result<Arc<dyn DiskFile>> {
-        if *name == self.1 {
-            Err(io::Error::from_raw_os_error(117))
-        } else {
-            self.0.open(name)
-        }
-    }
-    fn rename(&self, from: &str, to: &str) -> io::Result<()> {
-        self.0.rename(from, to)
-    }
-    fn link(&self, from: &str, to: &str) -> io::Result<()> {
-        self.0.link(from, to)
-    }
-    fn make_dir(&self, dir: &str) -> io::Result<()> {
-        self.0.make_dir(dir)
-    }
-    fn remove(&self, name: &str) -> io::Result<()> {
-        self.0.remove(name)
-    }
-    fn list(&self, dir: &str) -> io::Result<Vec<String>> {
-        self.0.list(dir)
-    }
-    fn sync_dir(&self, dir: &str) -> io::Result<()> {
-        self.0.sync_dir(dir)
-    }
-}
-
 /// A file that is too damaged to be opened counts as missing. The engine opens and reports it.
 #[test]
 fn a_directory_opens_around_a_file_that_cannot_be_opened() {
@@ -215,7 +180,10 @@ fn a_directory_opens_around_a_file_that_cannot_be_opened() {
     drop(engine);
     disk.kill();
     for name in disk.names().into_iter().filter(|name| name.contains('/')) {
-        let opened = Engine::open(Arc::new(Unclean(copy_of(&disk), name.clone())), LARGE);
+        // ext4 reports a lost inode with EUCLEAN when the file is opened.
+        let lost = name.clone();
+        let unclean = Intercepted::refusing(copy_of(&disk), move |it| (it == lost).then_some(117));
+        let opened = Engine::open(Arc::new(unclean), LARGE);
         let (_, recovery) = opened.unwrap_or_else(|error| panic!("{name}: {error:?}"));
         assert!(recovery.damage_count > 0, "{name}");
     }

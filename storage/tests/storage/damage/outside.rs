@@ -2,7 +2,6 @@
 //! takes the engine's work for damage, and always finds damage.
 
 use std::collections::BTreeMap;
-use std::io;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::thread;
@@ -10,103 +9,24 @@ use std::thread;
 use dunlin_protocol::register::Change;
 use dunlin_protocol::{Ballot, Millis};
 use dunlin_storage::{
-    DamageKind, Disk, DiskFile, Engine, FileDisk, MemoryDisk, Options, Verification, WriteError,
-    verify, verify_with_progress,
+    DamageKind, Disk, Engine, FileDisk, MemoryDisk, Options, Verification, WriteError, verify,
+    verify_with_progress,
 };
 
+use crate::intercepted::{Call, Intercepted};
 use crate::support::{Random, TINY, flush, key, maintain, record, store};
 use crate::tables::churn;
 
 type Watch = Arc<dyn Fn() + Send + Sync>;
 
-/// A disk that calls a hook before each operation.
-struct Watched {
-    disk: MemoryDisk,
-    watch: Watch,
-    /// Whether reads are operations, too.
-    counts_reads: bool,
-}
-
-struct WatchedFile {
-    file: Arc<dyn DiskFile>,
-    watch: Watch,
-    counts_reads: bool,
-}
-
-impl Watched {
-    fn wrap(&self, file: Arc<dyn DiskFile>) -> Arc<dyn DiskFile> {
-        Arc::new(WatchedFile {
-            file,
-            watch: self.watch.clone(),
-            counts_reads: self.counts_reads,
-        })
-    }
-}
-
-impl Disk for Watched {
-    fn create(&self, name: &str) -> io::Result<Arc<dyn DiskFile>> {
-        (self.watch)();
-        Ok(self.wrap(self.disk.create(name)?))
-    }
-    fn open(&self, name: &str) -> io::Result<Arc<dyn DiskFile>> {
-        if self.counts_reads {
-            (self.watch)();
+/// Returns a disk that calls `watch` before each change, and with `counts_reads` before each read.
+fn watched(disk: &MemoryDisk, watch: Watch, counts_reads: bool) -> Intercepted {
+    Intercepted::new(disk.clone(), move |call, _| {
+        if counts_reads || !matches!(call, Call::Open | Call::Read) {
+            watch();
         }
-        Ok(self.wrap(self.disk.open(name)?))
-    }
-    fn rename(&self, from: &str, to: &str) -> io::Result<()> {
-        (self.watch)();
-        self.disk.rename(from, to)
-    }
-    fn link(&self, from: &str, to: &str) -> io::Result<()> {
-        (self.watch)();
-        self.disk.link(from, to)
-    }
-    fn make_dir(&self, dir: &str) -> io::Result<()> {
-        self.disk.make_dir(dir)
-    }
-    fn remove(&self, name: &str) -> io::Result<()> {
-        (self.watch)();
-        self.disk.remove(name)
-    }
-    fn list(&self, dir: &str) -> io::Result<Vec<String>> {
-        self.disk.list(dir)
-    }
-    fn sync_dir(&self, dir: &str) -> io::Result<()> {
-        (self.watch)();
-        self.disk.sync_dir(dir)
-    }
-}
-
-impl DiskFile for WatchedFile {
-    fn read_at(&self, offset: u64, buffer: &mut [u8]) -> io::Result<usize> {
-        if self.counts_reads {
-            (self.watch)();
-        }
-        self.file.read_at(offset, buffer)
-    }
-    fn try_read_at(&self, offset: u64, buffer: &mut [u8]) -> io::Result<Option<usize>> {
-        self.file.try_read_at(offset, buffer)
-    }
-    fn write_at(&self, offset: u64, bytes: &[u8]) -> io::Result<usize> {
-        (self.watch)();
-        self.file.write_at(offset, bytes)
-    }
-    fn sync(&self) -> io::Result<()> {
-        (self.watch)();
-        self.file.sync()
-    }
-    fn len(&self) -> io::Result<u64> {
-        self.file.len()
-    }
-    fn truncate(&self, len: u64) -> io::Result<()> {
-        (self.watch)();
-        self.file.truncate(len)
-    }
-    fn preallocate(&self, offset: u64, len: u64) -> io::Result<()> {
-        (self.watch)();
-        self.file.preallocate(offset, len)
-    }
+        Ok(())
+    })
 }
 
 fn whole(disk: &dyn Disk) -> Verification {
@@ -134,12 +54,8 @@ fn a_check_passes_at_every_moment_of_an_engine() {
     let (mut random, mut model, mut n) = (Random(17), BTreeMap::new(), 0);
     let (mut merges, mut collected) = (0, 0);
     for life in 0..10u64 {
-        let watched = Watched {
-            disk: disk.clone(),
-            watch: watch.clone(),
-            counts_reads: false,
-        };
-        let engine = Engine::open(Arc::new(watched), TINY).expect("opens").0;
+        let wrapped = watched(&disk, watch.clone(), false);
+        let engine = Engine::open(Arc::new(wrapped), TINY).expect("opens").0;
         churn(&engine, &mut random, &mut model, 90, &mut n);
         if life % 2 == 0 {
             flush(&engine);
@@ -178,12 +94,10 @@ fn a_check_passes_at_every_moment_of_an_engine() {
         // An interrupted opening leaves a directory that passes the check.
         for stop in 1..6 {
             disk.stop_at(disk.operations() + stop);
-            let watched = Watched {
-                disk: disk.clone(),
-                watch: watch.clone(),
-                counts_reads: false,
-            };
-            drop(Engine::open(Arc::new(watched), TINY));
+            drop(Engine::open(
+                Arc::new(watched(&disk, watch.clone(), false)),
+                TINY,
+            ));
             disk.kill();
             whole(&disk);
         }
@@ -256,11 +170,7 @@ fn a_check_passes_whatever_happens_in_the_middle_of_it() {
                 inner(1 + round % 4);
             }
         });
-        let watched = Watched {
-            disk: disk.clone(),
-            watch,
-            counts_reads: true,
-        };
+        let watched = watched(&disk, watch, true);
         items += whole(&watched).items;
         let after = step(1);
         staged += after.staged - before.staged;

@@ -6,94 +6,20 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use dunlin_protocol::PartitionId;
-use dunlin_storage::{Disk, DiskFile, Engine, MemoryDisk, Options, WriteError};
+use dunlin_storage::{Engine, MemoryDisk, Options, WriteError};
 
+use crate::intercepted::{Call, Intercepted};
 use crate::support::{SMALL, TINY, flush, key, maintain, open, record, store, value};
 
-/// A copy-on-write file system that is full after this many more writes to segments.
-#[derive(Default)]
-struct Fills {
-    disk: MemoryDisk,
-    left: Arc<AtomicU64>,
-}
-
-struct FillsFile {
-    file: Arc<dyn DiskFile>,
-    is_segment: bool,
-    left: Arc<AtomicU64>,
-}
-
-impl Fills {
-    fn wrap(&self, name: &str, file: Arc<dyn DiskFile>) -> Arc<dyn DiskFile> {
-        let is_segment = name.starts_with("segments/");
-        Arc::new(FillsFile {
-            file,
-            is_segment,
-            left: self.left.clone(),
-        })
-    }
-}
-
-impl Disk for Fills {
-    fn create(&self, name: &str) -> io::Result<Arc<dyn DiskFile>> {
-        Ok(self.wrap(name, self.disk.create(name)?))
-    }
-    fn open(&self, name: &str) -> io::Result<Arc<dyn DiskFile>> {
-        Ok(self.wrap(name, self.disk.open(name)?))
-    }
-    fn rename(&self, from: &str, to: &str) -> io::Result<()> {
-        self.disk.rename(from, to)
-    }
-    fn link(&self, from: &str, to: &str) -> io::Result<()> {
-        self.disk.link(from, to)
-    }
-    fn make_dir(&self, dir: &str) -> io::Result<()> {
-        self.disk.make_dir(dir)
-    }
-    fn remove(&self, name: &str) -> io::Result<()> {
-        self.disk.remove(name)
-    }
-    fn list(&self, dir: &str) -> io::Result<Vec<String>> {
-        self.disk.list(dir)
-    }
-    fn sync_dir(&self, dir: &str) -> io::Result<()> {
-        self.disk.sync_dir(dir)
-    }
-}
-
-impl DiskFile for FillsFile {
-    fn read_at(&self, offset: u64, buffer: &mut [u8]) -> io::Result<usize> {
-        self.file.read_at(offset, buffer)
-    }
-    fn try_read_at(&self, offset: u64, buffer: &mut [u8]) -> io::Result<Option<usize>> {
-        self.file.try_read_at(offset, buffer)
-    }
-    fn write_at(&self, offset: u64, bytes: &[u8]) -> io::Result<usize> {
-        if !self.is_segment {
-            return self.file.write_at(offset, bytes);
+/// Returns a copy-on-write file system that is full after `left` more writes to segments.
+fn filling(disk: &MemoryDisk, left: Arc<AtomicU64>) -> Intercepted {
+    Intercepted::new(disk.clone(), move |call, name| {
+        if call == Call::Write && name.starts_with("segments/") {
+            left.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |it| it.checked_sub(1))
+                .map_err(|_| io::ErrorKind::StorageFull)?;
         }
-        let left = self
-            .left
-            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, |left| {
-                left.checked_sub(1)
-            });
-        if left.is_err() {
-            return Err(io::ErrorKind::StorageFull.into());
-        }
-        self.file.write_at(offset, bytes)
-    }
-    fn sync(&self) -> io::Result<()> {
-        self.file.sync()
-    }
-    fn len(&self) -> io::Result<u64> {
-        self.file.len()
-    }
-    fn truncate(&self, len: u64) -> io::Result<()> {
-        self.file.truncate(len)
-    }
-    fn preallocate(&self, offset: u64, len: u64) -> io::Result<()> {
-        self.file.preallocate(offset, len)
-    }
+        Ok(())
+    })
 }
 
 /// A batch spans two segments, and the disk has space only for its first part. A crash after there
@@ -103,10 +29,7 @@ fn a_batch_across_two_segments_survives_a_full_disk() {
     let mut split = 0;
     for before in 1..40 {
         let (disk, left) = (MemoryDisk::new(), Arc::new(AtomicU64::new(u64::MAX)));
-        let fills = Fills {
-            disk: disk.clone(),
-            left: left.clone(),
-        };
+        let fills = filling(&disk, left.clone());
         let (engine, _) = Engine::open(Arc::new(fills), SMALL).expect("opens");
         let mut n = 0u64;
         let mut put = || {
@@ -160,10 +83,7 @@ fn an_acknowledged_value_outlives_a_refused_batch() {
     let mut split = 0;
     for before in 1..20 {
         let (disk, left) = (MemoryDisk::new(), Arc::new(AtomicU64::new(u64::MAX)));
-        let fills = Fills {
-            disk: disk.clone(),
-            left: left.clone(),
-        };
+        let fills = filling(&disk, left.clone());
         let (engine, _) = Engine::open(Arc::new(fills), SMALL).expect("opens");
         let put =
             |n: u64, len: usize| store(&engine, key(1, b"key"), &record(n, vec![n as u8; len]));
