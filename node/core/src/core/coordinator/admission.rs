@@ -33,7 +33,9 @@ impl Coordinator {
         (self.check_capacity(operation))
             .and_then(|()| shed(requester, request, cx))
             .inspect_err(|it| self.note_refusal(*requester, operation, it, cx))?;
-        let timeout = self.check_request(request, cx)?;
+        let keyspace = keyspace_of(operation.keyspace, cx.placement.topology())?;
+        self.check_item(keyspace, &mut request.operation)?;
+        let timeout = self.check_header(keyspace, request, cx)?;
         let operation = &request.operation;
         // What the nodes need themselves has no quota. Only valid requests count.
         if matches!(requester, Requester::Client(_)) {
@@ -43,20 +45,17 @@ impl Coordinator {
         Ok(timeout)
     }
 
-    /// Like [`admit`](Self::admit), without capacity and quotas.
-    pub(super) fn check_request(
+    /// Checks what a single operation has in common with a batch: keyspace, level and id.
+    pub(super) fn check_header(
         &self,
+        keyspace: &Keyspace,
         request: &mut Request,
         cx: &mut Context<'_>,
     ) -> Result<Duration, Outcome> {
         let operation = &mut request.operation;
-        let is_retry = operation.tried;
         // The application may have used its id before (docs/protocol.md 2.1).
         operation.tried |= operation.is_foreign;
         let topology = cx.placement.topology();
-        let Some(keyspace) = topology.keyspace(operation.keyspace) else {
-            return Err(no_keyspace(operation.keyspace, topology));
-        };
         let is_reserved = operation.keyspace.owner() == KeyspaceId::SYSTEM
             && (operation.keyspace.is_chunks() || !system::is_writable(operation.key.as_bytes()));
         if is_reserved && !matches!(operation.action, Action::Read { .. }) {
@@ -64,10 +63,6 @@ impl Coordinator {
                 Status::InvalidArgument,
                 "the keyspace `system` is reserved for the cluster",
             ));
-        }
-        self.check_action(&operation.action)?;
-        if keyspace.max_value_len > 0 && !operation.keyspace.is_chunks() {
-            check_len(keyspace, &mut operation.action, is_retry)?;
         }
         let consistency = &mut request.options.consistency;
         check_version(*consistency, cx)?;
@@ -178,25 +173,14 @@ impl Coordinator {
         Ok(Stamp::from_hlc(seen.hlc().max(cx.now.wall.0 << 16), 0))
     }
 
-    /// Checks the number of conditions, and the sizes of values and attributes.
-    fn check_action(&self, action: &Action) -> Result<(), Outcome> {
+    /// Checks the number of conditions of a write, and its sizes.
+    fn check_item(&self, keyspace: &Keyspace, operation: &mut Operation) -> Result<(), Outcome> {
         let Action::Write {
             conditions,
             mutation,
-        } = action
+        } = &mut operation.action
         else {
             return Ok(());
-        };
-        let fits = |len: usize| {
-            if len <= self.config.max_value_bytes {
-                Ok(())
-            } else {
-                let message = format!(
-                    "a value of {len} bytes is larger than {}",
-                    self.config.max_value_bytes
-                );
-                Err(Outcome::because(Status::ValueTooLarge, message))
-            }
         };
         if conditions.len() > Condition::MAX_COUNT {
             let message = format!(
@@ -206,41 +190,37 @@ impl Coordinator {
             );
             return Err(Outcome::because(Status::InvalidArgument, message));
         }
-        fits(conditions.iter().map(Condition::byte_len).sum())?;
-        let attributes = match mutation {
+        let most = self.config.max_value_bytes as u64;
+        check_len(conditions.iter().map(|it| it.byte_len() as u64).sum(), most)?;
+        let limited = Some(keyspace).filter(|_| !operation.keyspace.is_chunks());
+        match mutation {
             Mutation::Put {
                 value, attributes, ..
-            } => {
-                fits(value.len())?;
-                attributes
-            }
+            } => check_value(
+                limited,
+                (value.len() as u64, most),
+                attributes,
+                operation.tried,
+            ),
             Mutation::PutChunked {
                 manifest,
                 attributes,
                 ..
             } => {
-                let (len, most) = (manifest.value_len(), self.config.max_chunked_bytes);
-                if len > most {
-                    let message = format!("a value of {len} bytes is larger than {most}");
-                    return Err(Outcome::because(Status::ValueTooLarge, message));
-                }
-                attributes
+                let len = (manifest.value_len(), self.config.max_chunked_bytes);
+                check_value(limited, len, attributes, operation.tried)
             }
             Mutation::Edit {
-                edit: Edit::Append { bytes, .. },
+                edit: Edit::Append { bytes, max_len },
                 ..
-            } => return fits(bytes.len()),
-            Mutation::Delete | Mutation::Edit { .. } => return Ok(()),
-        };
-        if attributes.byte_len() > Attributes::MAX_LEN {
-            let message = format!(
-                "attributes have at most {} bytes, not {}",
-                Attributes::MAX_LEN,
-                attributes.byte_len()
-            );
-            return Err(Outcome::because(Status::InvalidArgument, message));
+            } => {
+                // The proposer applies the keyspace's limit.
+                let own = limited.map(|it| it.max_value_len).filter(|it| *it > 0);
+                *max_len = max_len.iter().copied().chain(own).min();
+                check_len(bytes.len() as u64, most)
+            }
+            Mutation::Delete | Mutation::Edit { .. } => Ok(()),
         }
-        Ok(())
     }
 
     /// Checks the length that a value in chunks has at least.
@@ -363,32 +343,41 @@ fn make_plain(operation: &mut Operation) {
     operation.is_foreign = false;
 }
 
-/// Checks the length of a value by the limit of its keyspace. An append keeps to it when it is
-/// decided.
-fn check_len(keyspace: &Keyspace, action: &mut Action, is_retry: bool) -> Result<(), Outcome> {
-    let Action::Write { mutation, .. } = action else {
-        return Ok(());
-    };
-    let most = keyspace.max_value_len;
-    let len = match mutation {
-        Mutation::Put { value, .. } => value.len() as u64,
-        Mutation::PutChunked { manifest, .. } => manifest.value_len(),
-        Mutation::Edit {
-            edit: Edit::Append { max_len, .. },
-            ..
-        } => {
-            *max_len = Some(max_len.map_or(most, |len| len.min(most)));
-            0
-        }
-        Mutation::Delete | Mutation::Edit { .. } => 0,
-    };
+fn check_len(len: u64, most: u64) -> Result<(), Outcome> {
     if len <= most {
         return Ok(());
     }
-    let name = &keyspace.name;
+    let message = format!("a value of {len} bytes is larger than {most}");
+    Err(Outcome::because(Status::ValueTooLarge, message))
+}
+
+/// Checks a value's length against the limits of the node and of its keyspace, and its attributes.
+pub(super) fn check_value(
+    keyspace: Option<&Keyspace>,
+    (len, most): (u64, u64),
+    attributes: &Attributes,
+    is_retry: bool,
+) -> Result<(), Outcome> {
+    check_len(len, most)?;
+    if attributes.byte_len() > Attributes::MAX_LEN {
+        let message = format!(
+            "attributes have at most {} bytes, not {}",
+            Attributes::MAX_LEN,
+            attributes.byte_len()
+        );
+        return Err(Outcome::because(Status::InvalidArgument, message));
+    }
+    let Some(keyspace) = keyspace.filter(|it| (1..len).contains(&it.max_value_len)) else {
+        return Ok(());
+    };
+    let (name, most) = (&keyspace.name, keyspace.max_value_len);
     let message = format!("`{name}` takes values of up to {most} bytes, not {len}");
     // An earlier attempt may have been applied before the limit was lowered.
     Err(undecided(Status::ValueTooLarge, message, is_retry))
+}
+
+pub(super) fn keyspace_of(id: KeyspaceId, topology: &Topology) -> Result<&Keyspace, Outcome> {
+    (topology.keyspace(id)).ok_or_else(|| no_keyspace(id, topology))
 }
 
 /// The outcome of a request for a keyspace that this node does not know.

@@ -11,7 +11,6 @@ use dunlin_storage::{Found, KeyRef, Place, Position, Prepared, Wait, WriteError}
 
 use super::carry_out::{check_deadline, is_cold};
 use super::cold_read::record_of;
-use super::collector::drops_manifest;
 use super::reading::{Reading, Unread};
 use super::reply_queue::{log_failed, too_many_answers};
 use super::{Answered, Asker, Replica, Work, refuse};
@@ -160,79 +159,48 @@ impl Replica {
             position,
             open,
         } = progress;
-        let (store, times) = (&self.store, &self.times);
-        let mut requests = Vec::with_capacity(open.len());
+        let (times, mut requests) = (self.times, Vec::with_capacity(open.len()));
         open.retain(|(at, _)| {
             let record = call.keys[*at].request.record();
-            let record = record.filter(|it| !store.should_stage(key_at(call, *at), it));
+            let record = record.filter(|it| !self.store.should_stage(key_at(call, *at), it));
             record
                 .map(|record| requests.push(RegisterRequest::Write { record }))
                 .is_some()
         });
-        let keys = Vec::from_iter(open.iter().map(|(at, _)| store.stored(key_at(call, *at))));
+        let keys = Vec::from_iter(open.iter().map(|(at, _)| {
+            let (keyspace, KeyCall { partition, key, .. }) = (call.keyspace, &call.keys[*at]);
+            let partition = *partition;
+            (
+                Unit {
+                    keyspace,
+                    partition,
+                },
+                key,
+            )
+        }));
         let records = Vec::from_iter(requests.iter().filter_map(record_of));
         let stored_at = self.cuts.stored_at(wall, clock.is_confirmed());
-        let mut changed = vec![false; open.len()];
-        let collector = &mut self.reclaimer.collector;
-        let mut rule = |register: &Register<Place>, index: usize, at: usize| {
-            let (reply, change) = decide(register, &requests[index], wall, times);
-            if drops_manifest(register, change.as_ref()) {
-                let (keyspace, partition) = (call.keyspace, call.keys[at].partition);
-                collector.release(
-                    Unit {
-                        keyspace,
-                        partition,
-                    },
-                    &call.keys[at].key,
-                );
-            }
-            (reply, change)
-        };
-        let results =
-            store
-                .engine
-                .store_many(&keys, &records, stored_at, &mut |index, register| {
-                    let (reply, change) = rule(register, index, open[index].0);
-                    (replies[open[index].0], changed[index]) = (reply, change.is_some());
-                    changed[index]
-                });
-
-        let suspects = store.engine.suspect_partitions();
+        let results = self.apply_many(&keys, &records, stored_at, |index, register| {
+            let (reply, change) = decide(register, &requests[index], wall, &times);
+            replies[open[index].0] = reply;
+            change
+        });
+        let suspects = self.store.engine.suspect_partitions();
         for (index, ((at, found), result)) in
             std::mem::take(open).into_iter().zip(results).enumerate()
         {
-            let was_found = found.is_some();
+            let (was_found, staged) = (found.is_some(), None);
             let result = result.unwrap_or_else(|| {
-                let (key, prepared) = (
-                    key_at(call, at),
-                    Prepared {
-                        found,
-                        staged: None,
-                    },
-                );
-                let updated =
-                    store.try_update(key, prepared, Some(records[index]), stored_at, |register| {
-                        let (reply, change) = rule(register, index, at);
-                        (replies[at], changed[index]) = (reply, change.is_some());
-                        ((), change)
-                    });
-                updated.map(|it| it.entry.position)
+                let rule = |it: &Register<Place>| decide(it, &requests[index], wall, &times);
+                let (prepared, record) = (Prepared { found, staged }, Some(records[index]));
+                let updated = self.apply(keys[index], prepared, record, stored_at, rule)?;
+                replies[at] = updated.reply;
+                Ok(updated.entry.position)
             });
-            let (keyspace, partition) = (call.keyspace, call.keys[at].partition);
             match result {
                 Ok(stored) => {
                     *position = stored.max(*position);
-                    if changed[index] {
-                        self.watchers.note(
-                            Unit {
-                                keyspace,
-                                partition,
-                            },
-                            &call.keys[at].key,
-                            stored,
-                        );
-                    }
-                    if suspects.contains(partition) {
+                    if suspects.contains(call.keys[at].partition) {
                         replies[at] = KeyReply::InDoubt;
                     }
                 }

@@ -7,7 +7,6 @@ use dunlin_protocol::{Epoch, HybridClock, KeyspaceId, Millis, PartitionId, Stamp
 use dunlin_storage::{KeyRef, Place, Position, ReadError, Wait, WriteError};
 
 use super::cold_read::{Preparation, Ready, Work, key_of, record_of};
-use super::collector::drops_manifest;
 use super::reading::{Reading, Unread, inline_view};
 use super::reply_queue::too_many_answers;
 use super::uploads::{Upload, is_long_expired};
@@ -173,38 +172,33 @@ impl Replica {
         if let Some(upload) = Upload::of_chunk(call.keyspace, call.key.as_bytes()) {
             self.use_chunk(upload, request)?;
         }
-        let record_in = |it: &Register<Place>| it.record.map(|held| (it.ballot, held.head.stamp));
-        let mut before = None;
-        let mut dropped = None;
-        let (mut is_commit, mut is_accept, mut frees_upload) = (false, false, false);
+        let (mut was_absent, mut is_taken) = (false, false);
         let replaces = record.is_some() && self.store.is_damaged(key);
-        let updated = self.store.try_update(
-            key,
+        let (times, stored_at) = (self.times, self.cuts.stored_at(wall, is_time_confirmed));
+        let rule = |register: &Register<Place>| {
+            was_absent = register.record.is_none();
+            if let (Some(record), Some(held)) = (record, register.record)
+                && call.keyspace.is_chunks()
+            {
+                // The key has the hash of its chunk, so this is the same one.
+                let stamp = held.head.stamp.max(record.stamp);
+                let store = Change::Store {
+                    ballot: Stamp::ZERO,
+                };
+                return (RegisterReply::Written { stamp }, replaces.then_some(store));
+            }
+            let decision = register.decide(request, wall, &times);
+            is_taken = decision.change.is_some_and(|it| it.takes_record());
+            (decision.reply, decision.change)
+        };
+        let updated = self.apply(
+            (unit_of(call), &call.key),
             prepared,
             record,
-            self.cuts.stored_at(wall, is_time_confirmed),
-            |register: &Register<Place>| {
-                before = record_in(register);
-                if let (Some(record), Some(held)) = (record, register.record)
-                    && call.keyspace.is_chunks()
-                {
-                    // The key has the hash of its chunk, so this is the same one.
-                    let stamp = held.head.stamp.max(record.stamp);
-                    let store = Change::Store {
-                        ballot: Stamp::ZERO,
-                    };
-                    return (RegisterReply::Written { stamp }, replaces.then_some(store));
-                }
-                let decision = register.decide(request, wall, &self.times);
-                dropped = matches!(decision.change, Some(Change::Forget)).then(|| register.head());
-                is_commit = matches!(decision.change, Some(Change::Commit { .. }));
-                is_accept = matches!(decision.change, Some(Change::Accept { .. }));
-                frees_upload = drops_manifest(register, decision.change.as_ref())
-                    || has_manifest && decision.change.is_none_or(|it| !it.takes_record());
-                (decision.reply, decision.change)
-            },
+            stored_at,
+            rule,
         );
-        if frees_upload || has_manifest && updated.is_err() {
+        if has_manifest && !(is_taken && updated.is_ok()) {
             self.reclaimer.collector.release(unit_of(call), &call.key);
         }
         let updated = match (&updated, request) {
@@ -224,33 +218,14 @@ impl Replica {
             (Err(error), _) => return Err(refuse(error.status(), error.to_string()).into()),
         };
         let (entry, reply) = (&updated.entry, updated.reply);
-        if let (Some(drops), Some(head)) = (&mut self.drops, dropped) {
-            drops.push((call.keyspace, call.key.clone(), head));
-        }
-        if is_commit {
-            self.note_commit(entry.position);
-        }
-        if is_accept && record.is_some_and(|it| it.expires_at.is_some()) {
-            self.reclaimer.serial.accepted += 1;
-        }
         if replaces {
             self.engine().clear_damaged_chunk(self.store.stored(key));
         }
         if matches!(request, RegisterRequest::Read { want } if want.value_upto > 0)
-            && before.is_none()
+            && was_absent
             && let Some(upload) = Upload::of_chunk(call.keyspace, key.key)
         {
             self.audit.doubt(upload);
-        }
-        if record_in(&entry.register).is_some_and(|after| Some(after) != before)
-            && !call.keyspace.is_chunks()
-        {
-            self.watchers.note(unit_of(call), &call.key, entry.position);
-        }
-        // Catch-up leaves the topology's own key alone.
-        if call.keyspace != KeyspaceId::TOPOLOGY {
-            self.pendings
-                .note(unit_of(call), &call.key, &entry.register, self.tick);
         }
         match reply.show(|want| self.reading().view(key, entry, want)) {
             Ok(reply) => Ok((PeerReplyBody::Register(reply), entry.position)),

@@ -5,6 +5,7 @@
 //! The replica never waits for the disk. It defers such work as a [`ColdRead`], which other threads
 //! carry out.
 
+mod apply;
 mod batch;
 mod bulk;
 mod carry_out;

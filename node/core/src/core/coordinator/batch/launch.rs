@@ -6,14 +6,14 @@ use std::time::Duration;
 use dunlin_protocol::message::{Batch, BatchAction, BatchResult};
 use dunlin_protocol::register::Register;
 use dunlin_protocol::{
-    Action, Attributes, Key, Keyspace, Level, LoadClass, Mutation, Outcome, PreferenceList, Size,
-    Stamp, Status, Terms, Tick, Ticket, Version,
+    Key, Keyspace, Level, LoadClass, Outcome, PreferenceList, Size, Stamp, Status, Terms, Tick,
+    Ticket, Version,
 };
 use dunlin_quorum::KeyTally;
 use dunlin_storage::{Found, KeyRef, Place, ReadError};
 
 use super::{BatchFlight, KeyFlight, Plan, Stage};
-use crate::core::coordinator::admission::no_keyspace;
+use crate::core::coordinator::admission::{check_value, keyspace_of};
 use crate::core::coordinator::launch::{CHECK_TIMEOUT, superseding};
 use crate::core::coordinator::selection::{Near, Selection, plan_read};
 use crate::core::coordinator::{Caller, Context, Coordinator, Owner, Request, reply};
@@ -90,9 +90,8 @@ impl Coordinator {
         let bytes = batch.byte_len() + size_of_val(&*batch.items) + count * size_of::<KeyFlight>();
         self.check_limits(Claim::of_keyspace(batch.keyspace), bytes)?;
         let mut request = decode(&batch, cx)?;
-        let deadline = cx.now.tick + self.check_request(&mut request, cx)?;
-        let keyspace = placement.topology().keyspace(batch.keyspace);
-        let keyspace = keyspace.ok_or_else(|| no_keyspace(batch.keyspace, placement.topology()))?;
+        let keyspace = keyspace_of(batch.keyspace, placement.topology())?;
+        let deadline = cx.now.tick + self.check_header(keyspace, &mut request, cx)?;
         let Request {
             operation,
             mut options,
@@ -180,12 +179,10 @@ impl Coordinator {
         } = action
         {
             let key_len = key.as_bytes().len();
-            let is_too_large = key_len + action.byte_len() > Batch::MAX_ITEM_BYTES
-                || value.len() > self.config.max_value_bytes
-                || (1..value.len() as u64).contains(&keyspace.max_value_len)
-                || attributes.byte_len() > Attributes::MAX_LEN;
+            let len = (value.len() as u64, self.config.max_value_bytes as u64);
             let bytes = (key_len + value.len()) as u64;
-            if is_too_large
+            if key_len + action.byte_len() > Batch::MAX_ITEM_BYTES
+                || check_value(Some(keyspace), len, attributes, false).is_err()
                 || (self.exceeded_quota(keyspace, Size { keys: 1, bytes }, cx)).is_some()
             {
                 return false;
@@ -195,7 +192,7 @@ impl Coordinator {
     }
 }
 
-/// Returns the request that stands for the batch at admission. It has the highest id, and no value.
+/// Returns the last request of a batch, which has its header and its highest id.
 fn decode(batch: &Batch, cx: &Context<'_>) -> Result<Request, Outcome> {
     if let Some(extension) = cx.placement.extension() {
         let known = extension.require(Version::BATCHES, "a batch");
@@ -209,16 +206,13 @@ fn decode(batch: &Batch, cx: &Context<'_>) -> Result<Request, Outcome> {
             .iter()
             .all(|(_, action)| action.is_write() == has_id);
     let last = batch.operation(batch.items.len().saturating_sub(1));
-    let Some(mut operation) = last.filter(|_| is_valid) else {
+    let Some(operation) = last.filter(|_| is_valid) else {
         let why = format!(
             "a batch has 1 to {} keys of an application: reads, or writes with an id",
             Batch::MAX_KEYS
         );
         return Err(Outcome::because(Status::InvalidArgument, why));
     };
-    if let Action::Write { mutation, .. } = &mut operation.action {
-        *mutation = Mutation::Delete;
-    }
     let terms = batch.consistency.map(|it| Terms::of(Some(it)));
     Ok(Request::decode(operation, terms, cx.placement))
 }

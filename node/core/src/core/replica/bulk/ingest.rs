@@ -10,10 +10,9 @@ use dunlin_protocol::message::{
 };
 use dunlin_protocol::register::{Change, Decision, Register, RegisterReply};
 use dunlin_protocol::{Epoch, HybridClock, Mark, Millis, Status};
-use dunlin_storage::{Found, Place, Position, Prepared, WriteError};
+use dunlin_storage::{Found, Place, Prepared, WriteError};
 
 use crate::core::replica::carry_out::{Stop, check_deadline, is_cold};
-use crate::core::replica::collector::drops_manifest;
 use crate::core::replica::listing::key_in;
 use crate::core::replica::reading::Reading;
 use crate::core::replica::{Answered, Asker, Replica, Work, refuse};
@@ -155,38 +154,21 @@ impl Replica {
 
     fn store_plain(&mut self, ingest: &mut Ingest, stored_at: Millis) -> Result<(), WriteError> {
         let (unit, entries) = (ingest.call.unit, &ingest.plain);
-        let keyspace = self.store.holdings.stored(unit.keyspace, unit.partition);
-        let keys = Vec::from_iter(
-            entries
-                .iter()
-                .map(|it| key_in(Unit { keyspace, ..unit }, &it.key)),
-        );
+        let keys = Vec::from_iter(entries.iter().map(|it| (unit, &it.key)));
         let records = Vec::from_iter(entries.iter().map(|it| &it.record));
         let mut is_new = vec![false; entries.len()];
-        let results =
-            self.store
-                .engine
-                .store_many(&keys, &records, stored_at, &mut |at, register| {
-                    let change = decide(register, &entries[at]).change;
-                    if drops_manifest(register, change.as_ref()) {
-                        self.reclaimer.collector.release(unit, &entries[at].key);
-                    }
-                    is_new[at] = change.is_some();
-                    is_new[at]
-                });
-        let mut outcome = Ok(());
+        let results = self.apply_many(&keys, &records, stored_at, |at, register| {
+            let change = decide(register, &entries[at]).change;
+            is_new[at] = change.is_some();
+            change
+        });
         for ((entry, result), is_new) in entries.iter().zip(results).zip(is_new) {
-            match result {
+            match result.transpose()? {
                 None => ingest.single.push(entry.clone()),
-                Some(Ok(position)) if is_new => {
-                    self.note_stored(unit, entry, position, &mut ingest.report)
-                }
-                Some(Ok(_)) => note_known(&mut ingest.report, entry),
-                // Later entries may be stored, and their watchers must hear of them.
-                Some(Err(error)) => outcome = Err(error),
+                Some(_) => count(&mut ingest.report, entry, is_new),
             }
         }
-        outcome
+        Ok(())
     }
 
     fn store_single(&mut self, ingest: &mut Ingest, stored_at: Millis) -> Result<(), WriteError> {
@@ -208,59 +190,32 @@ impl Replica {
         found: &Found,
         stored_at: Millis,
     ) -> Result<(), WriteError> {
-        let (unit, record) = (ingest.call.unit, Some(&entry.record));
-        let key = key_in(unit, &entry.key);
+        let (key, record) = ((ingest.call.unit, &entry.key), Some(&entry.record));
         let prepared = || Prepared {
             found: Some(found.clone()),
             staged: None,
         };
-        let updated = self
-            .store
-            .try_update(key, prepared(), record, stored_at, |register| {
-                let decision = decide(register, entry);
-                if drops_manifest(register, decision.change.as_ref()) {
-                    self.reclaimer.collector.release(unit, &entry.key);
-                }
-                (decision, decision.change)
-            })?;
+        let updated = self.apply(key, prepared(), record, stored_at, |register| {
+            let decision = decide(register, entry);
+            (decision, decision.change)
+        })?;
         let (Decision { reply, change }, after) = (updated.reply, updated.entry);
-        self.pendings
-            .note(unit, &entry.key, &after.register, self.tick);
         if reply != RegisterReply::Installed {
             leave(&mut ingest.report, entry);
             return Ok(());
         }
-        match change {
-            Some(_) => self.note_stored(unit, entry, after.position, &mut ingest.report),
-            None => note_known(&mut ingest.report, entry),
-        }
+        count(&mut ingest.report, entry, change.is_some());
         // Above the record's ballot, this is a Prepare. Otherwise no rule can tell the difference,
         // but page digests can.
         let ballot = entry.promised;
         let is_raised = |it: &Register<Place>| !it.ballot.is_zero() && ballot > it.promised;
         if ingest.call.with_promises && is_raised(&after.register) {
             Mark::BlockBringsPromise.meet();
-            self.store
-                .try_update(key, prepared(), None, stored_at, |register| {
-                    (
-                        (),
-                        is_raised(register).then_some(Change::Promise { ballot }),
-                    )
-                })?;
+            let rule =
+                |it: &Register<Place>| ((), is_raised(it).then_some(Change::Promise { ballot }));
+            self.apply(key, prepared(), None, stored_at, rule)?;
         }
         Ok(())
-    }
-
-    fn note_stored(
-        &mut self,
-        unit: Unit,
-        entry: &BlockEntry,
-        position: Position,
-        report: &mut Ingested,
-    ) {
-        report.stored += 1;
-        report.stored_bytes += byte_len(entry);
-        self.watchers.note(unit, &entry.key, position);
     }
 }
 
@@ -276,11 +231,12 @@ fn leave(report: &mut Ingested, entry: &BlockEntry) {
         .push((entry.key.clone(), entry.ballot, entry.record.head()));
 }
 
-fn note_known(report: &mut Ingested, entry: &BlockEntry) {
-    report.known += 1;
-    report.known_bytes += byte_len(entry);
-}
-
-fn byte_len(entry: &BlockEntry) -> u64 {
-    (entry.key.as_bytes().len() + entry.record.content.byte_len()) as u64
+fn count(report: &mut Ingested, entry: &BlockEntry, is_new: bool) {
+    let (records, bytes) = if is_new {
+        (&mut report.stored, &mut report.stored_bytes)
+    } else {
+        (&mut report.known, &mut report.known_bytes)
+    };
+    *records += 1;
+    *bytes += (entry.key.as_bytes().len() + entry.record.content.byte_len()) as u64;
 }

@@ -100,20 +100,6 @@ struct Lease {
     kind: Option<Kind>,
 }
 
-/// Whether a change may remove a manifest from a register.
-#[inline]
-pub(super) fn drops_manifest(register: &Register<Place>, change: Option<&Change>) -> bool {
-    let is_manifest = |held: &Held<Place>| held.head.chunked_len.is_some();
-    let in_record = register.record.as_ref().is_some_and(is_manifest);
-    let in_pending = (register.pending.as_ref()).is_some_and(|(_, held)| is_manifest(held));
-    match change {
-        None | Some(Change::Promise { .. } | Change::Purge) => false,
-        Some(Change::Accept { .. }) => in_pending,
-        Some(Change::Commit { .. }) => in_record,
-        Some(Change::Store { .. } | Change::Forget) => in_record || in_pending,
-    }
-}
-
 impl ChunkCollector {
     pub(super) fn new(config: CollectorConfig) -> Self {
         Self {
@@ -148,6 +134,29 @@ impl ChunkCollector {
         self.searches.note_manifest(&upload);
         if self.next_at == Tick::NEVER {
             self.named.insert(upload);
+        }
+    }
+
+    /// Releases a key's upload if a change may remove a manifest from its register.
+    #[inline]
+    pub(super) fn note_change(
+        &mut self,
+        unit: Unit,
+        key: &Key,
+        register: &Register<Place>,
+        change: Option<Change>,
+    ) {
+        let is_manifest = |held: &Held<Place>| held.head.chunked_len.is_some();
+        let in_record = register.record.as_ref().is_some_and(is_manifest);
+        let in_pending = (register.pending.as_ref()).is_some_and(|(_, held)| is_manifest(held));
+        let drops_manifest = match change {
+            None | Some(Change::Promise { .. } | Change::Purge) => false,
+            Some(Change::Accept { .. }) => in_pending,
+            Some(Change::Commit { .. }) => in_record,
+            Some(Change::Store { .. } | Change::Forget) => in_record || in_pending,
+        };
+        if drops_manifest {
+            self.release(unit, key);
         }
     }
 

@@ -17,7 +17,7 @@ use crate::core::replica::uploads::{Owner, StoredUpload, SweepPlace, Upload};
 /// A search ends when it has checked this many uploads, or listed this many chunks.
 const MAX_CHECKED: usize = 256;
 const MAX_LISTED: usize = 4_096;
-/// The backoff after a search for each listed chunk, and for each upload that proves to be in use.
+/// The delay after a search for each listed chunk, and for each upload that proves to be in use.
 const LISTED_COST: Duration = Duration::from_micros(20);
 const NAMED_COST: Duration = Duration::from_millis(1);
 /// With more changed keys than this, all uploads of their unit are checked.
@@ -54,7 +54,7 @@ pub(super) enum Progress {
     Listed(Vec<Unit>),
     Searched {
         unused: Vec<(StoredUpload, Kind)>,
-        /// The backoff that keeps its fruitless reads at a low rate.
+        /// The delay that keeps its fruitless reads at a low rate.
         cost: Duration,
         rest: VecDeque<Search>,
     },
