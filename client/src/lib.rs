@@ -235,7 +235,7 @@ pub use net::{
     door::{Door, Doors, Knock},
 };
 #[doc(hidden)]
-pub use request::{Batched, Started};
+pub use request::{Batched, InOrder, Started};
 #[doc(hidden)]
 pub use scan::deletion::{DeleteHooks, DeleteReport};
 #[doc(hidden)]

@@ -40,7 +40,7 @@ pub(crate) use succession::{HOLDER, TOKEN};
 
 pub use get::Get;
 pub use get_stream::GetStream;
-pub use many::{Batched, GetMany, Started, WriteMany};
+pub use many::{Batched, GetMany, InOrder, Started, WriteMany};
 pub use outcome::OutcomeQuery;
 pub use put_stream::{PutStream, UploadError, Uploaded};
 pub use refusal::Refusal;

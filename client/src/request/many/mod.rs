@@ -1,9 +1,11 @@
 //! `GetMany` and `WriteMany`: many requests at once, with their results in order.
 
 mod batch;
+mod in_order;
 mod window;
 
 pub use batch::{Batched, Started};
+pub use in_order::InOrder;
 
 use std::future::{Future, IntoFuture, poll_fn};
 use std::pin::Pin;

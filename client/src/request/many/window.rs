@@ -6,10 +6,10 @@ use std::task::{Context, Poll, ready};
 
 use dunlin_protocol::message::Batch;
 
-use super::Batched;
+use super::{Batched, InOrder};
 use crate::Boxed;
 use crate::error::Error;
-use crate::task::Task;
+use crate::task::{Task, boxed};
 use crate::trace::inherit;
 
 /// Maximum weight of the requests whose results have not been taken. A plain request weighs 1.
@@ -37,10 +37,8 @@ pub(super) struct Window<T, R: IntoFuture> {
     weight: usize,
     is_exhausted: bool,
     slices: VecDeque<Task<Vec<Batched<T, R>>>>,
-    /// The results of the slices that have ended. `None` stands for the next single request.
-    results: VecDeque<Option<Result<T, Error>>>,
-    waiting: VecDeque<Box<R>>,
-    singles: VecDeque<Task<R::Output>>,
+    /// The results of the slices that have ended.
+    results: InOrder<Ended<T, R::Output>>,
 }
 
 impl<T, R> Window<T, R>
@@ -54,9 +52,7 @@ where
             weight: 0,
             is_exhausted: false,
             slices: VecDeque::new(),
-            results: VecDeque::new(),
-            waiting: VecDeque::new(),
-            singles: VecDeque::new(),
+            results: InOrder::new(MAX_SINGLES),
         }
     }
 
@@ -76,43 +72,28 @@ where
                 self.slices.push_back(Task::spawn(inherit(slice)));
             }
         }
-        if !matches!(self.results.front(), Some(Some(_))) {
+        if !self.results.is_ready() {
             self.collect(context);
         }
-        let ended = match self.results.front_mut().map(Option::take) {
-            Some(Some(result)) => Ended::InBatch(result),
-            Some(None) => {
-                let result = ready!(Pin::new(&mut self.singles[0]).poll(context));
-                self.singles.pop_front();
-                Ended::Singly(result)
-            }
-            None if self.slices.is_empty() => return Poll::Ready(None),
-            None => return Poll::Pending,
-        };
-        self.results.pop_front();
-        self.weight -= self.weights.pop_front().unwrap_or_default();
-        Poll::Ready(Some(ended))
+        let ended = ready!(self.results.poll_next(context));
+        if ended.is_some() {
+            self.weight -= self.weights.pop_front().unwrap_or_default();
+        } else if !self.slices.is_empty() {
+            return Poll::Pending;
+        }
+        Poll::Ready(ended)
     }
 
-    /// Takes the results of the slices that have ended, and starts single requests.
+    /// Takes the results of the slices that have ended.
     fn collect(&mut self, context: &mut Context<'_>) {
         while let Some(slice) = self.slices.front_mut()
             && let Poll::Ready(all) = Pin::new(slice).poll(context)
         {
             self.slices.pop_front();
-            self.results.extend(all.into_iter().map(|it| match it {
-                Batched::Done(result) => Some(result),
-                Batched::Single(request) => {
-                    self.waiting.push_back(request);
-                    None
-                }
-            }));
-        }
-        while self.singles.len() < MAX_SINGLES
-            && let Some(request) = self.waiting.pop_front()
-        {
-            self.singles
-                .push_back(Task::spawn(inherit((*request).into_future())));
+            for request in all {
+                let send = |it: Box<R>| boxed(async move { Ended::Singly((*it).await) });
+                self.results.push(request, Ended::InBatch, send);
+            }
         }
     }
 }

@@ -163,7 +163,7 @@ impl Load {
         }
     }
 
-    /// Writes the small values as a batch, and then singly what is left.
+    /// Writes the small values as a batch. The rest is checked again, and written singly.
     async fn write_all(&self, values: Vec<(Key, Value)>) -> Result<(), Error> {
         let now = self.client.cluster_time().unwrap_or_default();
         let (mut plain, mut singles) = (Vec::with_capacity(values.len()), Vec::new());

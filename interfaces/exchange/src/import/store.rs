@@ -8,7 +8,7 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use bytes::Bytes;
-use dunlin_client::{Batched, Client, Consistency, Error, Retries, Write};
+use dunlin_client::{Client, Consistency, Error, Retries, Write};
 use dunlin_protocol::message::Batch;
 use dunlin_protocol::{Status, WHOLE_LEN};
 use tokio::io::{AsyncRead, ReadBuf};
@@ -60,7 +60,7 @@ impl Store {
         row.value.len() <= Batch::MAX_ITEM_BYTES && !Client::may_be_lock(row.key.as_bytes())
     }
 
-    /// Sends plain rows as a batch. Returns whether each is stored. The other rows need
+    /// Sends plain rows in batches. Returns whether each is stored. The other rows need
     /// [`whole`](Self::whole), which retries and explains.
     pub(super) async fn batch(&self, rows: Vec<&Row>) -> Vec<bool> {
         let put = |row: &Row| {
@@ -69,9 +69,9 @@ impl Store {
                 row,
             )
         };
-        let writes = rows.into_iter().map(put).collect();
-        let results = Client::write_batch(writes).await;
-        let stored = Vec::from_iter(results.iter().map(|it| matches!(it, Batched::Done(Ok(_)))));
+        let writes = Vec::from_iter(rows.into_iter().map(put));
+        let results = self.client.write_many(writes).await;
+        let stored = Vec::from_iter(results.iter().map(Result::is_ok));
         let count = stored.iter().filter(|it| **it).count();
         self.successes.fetch_add(count as u64, Ordering::Relaxed);
         stored

@@ -1,18 +1,17 @@
 //! `Run`: carries out the items of a batch, one slice at a time, and streams their results.
 
-use std::collections::VecDeque;
-use std::pin::Pin;
+use std::future::poll_fn;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::task::Poll;
 use std::time::Duration;
 
 use bytes::Bytes;
-use dunlin_client::{
-    Batched, Client, Error, Found, OpId, Started, Status, Written, boxed, current_trace, in_trace,
-};
-use dunlin_front::{Deadline, Pass};
+use dunlin_client::{Batched, Client, Error, Found, InOrder, OpId, Status, Written, boxed};
+use dunlin_front::{Boxed, Deadline, Pass};
 use dunlin_protocol::message::Batch;
 use http_body_util::channel::{SendError, Sender};
 use serde::Serialize;
-use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
 use super::{MAX_IN_FLIGHT, Terms};
@@ -24,52 +23,46 @@ use crate::routes::item::{Bounds, ItemResult, Single, Task, VALUE_BYTES, refused
 /// Results are sent once they have this many bytes, and before each wait for the cluster.
 const FRAME_BYTES: usize = 32 << 10;
 
-/// The result of a single request, and whether it has failed for lack of time.
-type Ended = (Line, bool);
-
-/// The result of a write that is being retried, and whether it has failed for lack of time.
-type Retry = Pin<Box<dyn Future<Output = (Result<Written, Error>, bool)> + Send>>;
-
-/// What a slice has made of an item.
-enum Slot {
+/// The result of an item.
+enum Ended {
     Read(Result<Option<Found>, Error>),
     Written(Result<Written, Error>),
-    Resumed(Retry),
-    /// The next single request supplies the result.
-    Single {
-        is_read: bool,
-    },
+    Singly { line: Line, is_read: bool },
+}
+
+/// The rights and the time that the items share.
+struct Limits {
+    pass: Pass,
+    terms: Terms,
+    /// Whether an item has run out of time.
+    is_late: AtomicBool,
 }
 
 pub(super) struct Run {
     client: Client,
-    pass: Pass,
-    terms: Terms,
+    limits: Arc<Limits>,
     out: Sender<Bytes>,
     /// The JSON that is not sent yet.
     buffer: Vec<u8>,
     /// Why no values may be shown any more, as of the last wait.
     denial: Option<Problem>,
-    /// Whether an item has run out of time.
-    is_late: bool,
-    waiting: VecDeque<(Single, Option<OpId>)>,
-    in_flight: VecDeque<JoinHandle<Ended>>,
     /// The result of a key without a value, once it is needed.
     not_found: Option<Vec<u8>>,
 }
 
 impl Run {
     pub(super) fn new(client: Client, pass: Pass, terms: Terms, out: Sender<Bytes>) -> Self {
+        let is_late = AtomicBool::new(false);
         Self {
             client,
-            pass,
-            terms,
+            limits: Arc::new(Limits {
+                pass,
+                terms,
+                is_late,
+            }),
             out,
             buffer: Vec::new(),
             denial: None,
-            is_late: false,
-            waiting: VecDeque::new(),
-            in_flight: VecDeque::new(),
             not_found: None,
         }
     }
@@ -87,12 +80,13 @@ impl Run {
             if !is_first {
                 self.flush().await?;
             }
-            for slot in self.send_slice(&mut tasks).await {
-                self.write(slot, std::mem::take(&mut is_first)).await?;
+            let mut results = self.send_slice(&mut tasks).await;
+            while let Some(ended) = self.next(&mut results, is_first).await? {
+                self.write(ended, std::mem::take(&mut is_first)).await?;
             }
         }
         self.buffer.push(b']');
-        if self.terms.has_session {
+        if self.limits.terms.has_session {
             let token = self.client.session_token();
             self.buffer
                 .extend(format!(",\"session\":\"{token}\"").bytes());
@@ -101,22 +95,22 @@ impl Run {
         self.flush().await
     }
 
-    /// Sends the next tasks as batches, and queues the single requests that are left.
+    /// Sends the next tasks as batches.
     async fn send_slice(
         &mut self,
         tasks: &mut std::vec::IntoIter<(Task, Option<OpId>)>,
-    ) -> Vec<Slot> {
-        let (level, timeout, count) = (
-            self.terms.level,
-            self.timeout(),
-            tasks.len().min(Batch::MAX_KEYS),
-        );
-        if timeout.is_zero() || self.pass.check().is_err() {
+    ) -> InOrder<Ended> {
+        let (limits, mut results) = (&self.limits, InOrder::new(MAX_IN_FLIGHT));
+        let (level, timeout) = (limits.terms.level, limits.timeout());
+        if timeout.is_zero() || limits.pass.check().is_err() {
             // Each single request says why it does not begin.
-            return tasks
-                .map(|(task, op_id)| self.queue(task.into_single(&self.client), op_id))
-                .collect();
+            for (task, op_id) in tasks {
+                let single = Batched::Single(Box::new(task.into_single(&self.client)));
+                results.push(single, Ended::Written, |it| limits.single(*it, op_id));
+            }
+            return results;
         }
+        let count = tasks.len().min(Batch::MAX_KEYS);
         let (mut keys, mut writes, mut order) = (Vec::new(), Vec::new(), Vec::with_capacity(count));
         for (task, op_id) in tasks.take(count) {
             order.push((matches!(task, Task::Get(_)), op_id));
@@ -131,80 +125,61 @@ impl Run {
         let began = Instant::now();
         let reading = self.client.read_batch(&keys, level, Some(timeout));
         let (written, read) = tokio::join!(biased; Client::start_batch(writes), reading);
-        let elapsed = began.elapsed();
-        self.denial = self.pass.check().err().map(Problem::from);
+        self.denial = limits.pass.check().err().map(Problem::from);
         let (mut written, mut read) = (written.into_iter(), read.into_iter());
-        let slot = |(is_read, op_id)| {
-            let slot = if is_read {
-                match read.next().expect("each key has a result") {
-                    Batched::Done(found) => Slot::Read(found),
-                    Batched::Single(get) => self.queue(Single::Get(get), op_id),
-                }
+        for (is_read, op_id) in order {
+            if is_read {
+                results.push(
+                    read.next().expect("each key has a result"),
+                    |found| Ended::Read(limits.check_time(found, began, timeout)),
+                    |get| limits.single(Single::Get(get), op_id),
+                );
             } else {
-                match written.next().expect("each write has a result") {
-                    Started::Settled(Batched::Done(written)) => Slot::Written(written),
-                    Started::Resumed(retry) => Slot::Resumed(boxed(async move {
-                        let written = retry.await;
-                        let is_late =
-                            |it: &Error| has_timed_out(it.status(), began.elapsed(), timeout);
-                        let is_late = written.as_ref().is_err_and(is_late);
-                        (written, is_late)
-                    })),
-                    Started::Settled(Batched::Single(write)) => {
-                        self.queue(Single::Write(write), op_id)
-                    }
-                }
-            };
-            if let Slot::Read(Err(error)) | Slot::Written(Err(error)) = &slot {
-                self.is_late |= has_timed_out(error.status(), elapsed, timeout);
+                let own = limits.clone();
+                results.push_started(
+                    written.next().expect("each write has a result"),
+                    move |written| Ended::Written(own.check_time(written, began, timeout)),
+                    |write| limits.single(Single::Write(write), op_id),
+                );
             }
-            slot
-        };
-        order.into_iter().map(slot).collect()
-    }
-
-    fn queue(&mut self, single: Single, op_id: Option<OpId>) -> Slot {
-        let is_read = matches!(single, Single::Get(_));
-        self.waiting.push_back((single, op_id));
-        Slot::Single { is_read }
-    }
-
-    /// The time that an item has if it begins now.
-    fn timeout(&self) -> Duration {
-        if self.is_late {
-            Duration::ZERO
-        } else {
-            self.terms.deadline.map_or(TIMEOUT, Deadline::left)
         }
+        results
+    }
+
+    /// Returns the next result. Sends the earlier ones if it has to wait.
+    async fn next(
+        &mut self,
+        results: &mut InOrder<Ended>,
+        is_first: bool,
+    ) -> Result<Option<Ended>, SendError> {
+        let is_ready = results.is_ready();
+        let ended = match poll_fn(|cx| Poll::Ready(results.poll_next(cx))).await {
+            Poll::Ready(ended) => ended,
+            Poll::Pending => {
+                if !is_first {
+                    self.flush().await?;
+                }
+                results.next().await
+            }
+        };
+        if !is_ready {
+            self.denial = self.limits.pass.check().err().map(Problem::from);
+        }
+        Ok(ended)
     }
 
     /// Appends the result of the next item.
-    async fn write(&mut self, mut slot: Slot, is_first: bool) -> Result<(), SendError> {
-        if let Slot::Resumed(retry) = slot {
-            self.start_singles();
-            if !is_first {
-                self.flush().await?;
-            }
-            let (written, is_late) = retry.await;
-            self.is_late |= is_late;
-            self.denial = self.pass.check().err().map(Problem::from);
-            slot = Slot::Written(written);
-        }
-        let line = match slot {
-            Slot::Single { .. } => self.next_single(is_first).await?,
-            _ => Line::default(),
-        };
+    async fn write(&mut self, ended: Ended, is_first: bool) -> Result<(), SendError> {
         let buffer = &mut self.buffer;
         if !is_first {
             buffer.push(b',');
         }
-        match (slot, &self.denial) {
+        match (ended, &self.denial) {
             // A write that was sent has to report its outcome.
-            (Slot::Read(_) | Slot::Single { is_read: true }, Some(denial)) => {
+            (Ended::Read(_) | Ended::Singly { is_read: true, .. }, Some(denial)) => {
                 append(buffer, denial)
             }
-            (Slot::Resumed(_), _) => unreachable!("it was awaited"),
-            (Slot::Single { .. }, _) => {
+            (Ended::Singly { line, .. }, _) => {
                 for piece in line {
                     if self.buffer.len() >= FRAME_BYTES {
                         self.flush().await?;
@@ -212,16 +187,16 @@ impl Run {
                     self.buffer.extend_from_slice(&piece);
                 }
             }
-            (Slot::Read(Ok(Some(it))), _) => append(
+            (Ended::Read(Ok(Some(it))), _) => append(
                 buffer,
                 &ItemResult::of_read(&it.value, &it.attributes, it.version, it.expires_at),
             ),
-            (Slot::Read(Ok(None)), _) => {
+            (Ended::Read(Ok(None)), _) => {
                 let line = || json_line(&Problem::from(refused(Status::NotFound, String::new())));
                 buffer.extend_from_slice(self.not_found.get_or_insert_with(line));
             }
-            (Slot::Written(Ok(written)), _) => append(buffer, &ItemResult::of_write(written)),
-            (Slot::Read(Err(error)) | Slot::Written(Err(error)), _) => {
+            (Ended::Written(Ok(written)), _) => append(buffer, &ItemResult::of_write(written)),
+            (Ended::Read(Err(error)) | Ended::Written(Err(error)), _) => {
                 append(buffer, &Problem::from(error))
             }
         }
@@ -231,38 +206,12 @@ impl Run {
         Ok(())
     }
 
-    /// Fills the window of single requests.
-    fn start_singles(&mut self) {
-        while self.in_flight.len() < MAX_IN_FLIGHT
-            && let Some((single, op_id)) = self.waiting.pop_front()
-        {
-            let sending = send(single, op_id, self.pass.clone(), self.terms, self.timeout());
-            self.in_flight
-                .push_back(tokio::spawn(boxed(in_trace(current_trace(), sending))));
-        }
-    }
-
-    /// Waits for the oldest single request.
-    async fn next_single(&mut self, is_first: bool) -> Result<Line, SendError> {
-        self.start_singles();
-        let oldest = self.in_flight.pop_front().expect("the item was queued");
-        if !is_first && !oldest.is_finished() {
-            self.flush().await?;
-        }
-        let (line, has_timed_out) = oldest
-            .await
-            .unwrap_or_else(|join| std::panic::resume_unwind(join.into_panic()));
-        self.is_late |= has_timed_out;
-        self.denial = self.pass.check().err().map(Problem::from);
-        Ok(line)
-    }
-
     async fn flush(&mut self) -> Result<(), SendError> {
         if !self.buffer.is_empty() {
             self.out
                 .send_data(std::mem::take(&mut self.buffer).into())
                 .await?;
-            self.denial = self.pass.check().err().map(Problem::from);
+            self.denial = self.limits.pass.check().err().map(Problem::from);
         }
         Ok(())
     }
@@ -274,33 +223,57 @@ fn append(buffer: &mut Vec<u8>, result: &impl Serialize) {
     buffer.push(b'\n');
 }
 
-/// Sends a single request, unless its right or its time is over.
-async fn send(
-    single: Single,
-    op_id: Option<OpId>,
-    pass: Pass,
-    terms: Terms,
-    timeout: Duration,
-) -> Ended {
-    if let Err(problem) = pass.check().map_err(Problem::from) {
-        return (json_line(&problem).into(), false);
+impl Limits {
+    /// The time that an item has if it begins now.
+    fn timeout(&self) -> Duration {
+        if self.is_late.load(Ordering::Relaxed) {
+            Duration::ZERO
+        } else {
+            self.terms.deadline.map_or(TIMEOUT, Deadline::left)
+        }
     }
-    if timeout.is_zero() {
-        let message = "the batch timed out before this item began";
-        let problem = Problem::not_sent(Status::ReadTimeout, op_id, message);
-        return (json_line(&problem).into(), true);
-    }
-    let bounds = Bounds {
-        level: terms.level,
-        timeout: Some(timeout),
-        max_len: VALUE_BYTES,
-    };
-    let began = Instant::now();
-    let (status, result) = single.carry_out(bounds).await;
-    (result, has_timed_out(status, began.elapsed(), timeout))
-}
 
-/// The last refusal is the error, whatever its status, and comes a little before the end.
-fn has_timed_out(status: Status, elapsed: Duration, timeout: Duration) -> bool {
-    status.http() >= 500 && elapsed >= timeout * 9 / 10
+    fn check_time<T>(
+        &self,
+        ended: Result<T, Error>,
+        began: Instant,
+        timeout: Duration,
+    ) -> Result<T, Error> {
+        ended.inspect_err(|error| self.note_end(error.status(), began, timeout))
+    }
+
+    /// The last refusal is the error, whatever its status, and comes a little before the end.
+    fn note_end(&self, status: Status, began: Instant, timeout: Duration) {
+        if status.http() >= 500 && began.elapsed() >= timeout * 9 / 10 {
+            self.is_late.store(true, Ordering::Relaxed);
+        }
+    }
+
+    fn single(self: &Arc<Self>, single: Single, op_id: Option<OpId>) -> Boxed<'static, Ended> {
+        let (limits, is_read) = (self.clone(), matches!(single, Single::Get(_)));
+        boxed(async move {
+            let line = boxed(limits.send(single, op_id)).await;
+            Ended::Singly { line, is_read }
+        })
+    }
+
+    /// Sends a single request, unless the caller has lost access or the batch has timed out.
+    async fn send(&self, single: Single, op_id: Option<OpId>) -> Line {
+        if let Err(problem) = self.pass.check().map_err(Problem::from) {
+            return json_line(&problem).into();
+        }
+        let (began, timeout) = (Instant::now(), self.timeout());
+        if timeout.is_zero() {
+            let message = "the batch timed out before this item began";
+            return json_line(&Problem::not_sent(Status::ReadTimeout, op_id, message)).into();
+        }
+        let bounds = Bounds {
+            level: self.terms.level,
+            timeout: Some(timeout),
+            max_len: VALUE_BYTES,
+        };
+        let (status, line) = single.carry_out(bounds).await;
+        self.note_end(status, began, timeout);
+        line
+    }
 }
