@@ -31,7 +31,7 @@ impl Attempt {
         matches!(&self.action, Action::Write { conditions, .. } if conditions.iter().any(compares))
     }
 
-    /// Returns how many bytes the operation appends to the value, if it does that.
+    /// Returns how many bytes an append or a typed command may add to the value.
     pub(crate) fn appended(&self) -> Option<usize> {
         match &self.action {
             Action::Write {

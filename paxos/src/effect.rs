@@ -56,7 +56,7 @@ pub enum Ending {
     Applied {
         /// The version that the write made. Others may have overwritten it since.
         version: Stamp,
-        /// The sum after an increment, or the length after an append, if it is still known.
+        /// The result of its command, such as the sum after an increment, if it is still known.
         number: Option<i64>,
         /// When the value expires, as far as it is known.
         expires_at: Millis,
@@ -77,10 +77,14 @@ pub enum Ending {
     /// The value is too large to be compared or appended to, or would be after the append. No
     /// attempt at the operation will be applied.
     TooLarge,
+    /// The value has another type than the command. No attempt at the operation will be applied.
+    WrongType,
     /// The outcome query found that the operation was applied.
     OutcomeApplied {
         /// The version that the operation made.
         version: Stamp,
+        /// The result of its command, if it is still known.
+        number: Option<i64>,
     },
     /// The key may have forgotten the operation, so nobody can tell whether it was applied (P4,
     /// 1.8).

@@ -7,6 +7,13 @@ use dunlin_protocol::{Ancestor, Mark, Millis, OpId, Stamp};
 
 use crate::fingerprint::Fingerprint;
 
+/// Maximum number of pairs that a record carries. The storage engine takes no more.
+pub(crate) const MOST_CARRIED: usize = 1024;
+/// The clock reading of a pair that has a result as its origin. It is carried if there is space.
+const RESULT: u64 = 1;
+/// The same for the result of a typed command, which is carried as long as its operation.
+const TYPED_RESULT: u64 = 2;
+
 /// The operations up to a record. The one that made the record is among them.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(crate) struct Lineage {
@@ -15,6 +22,8 @@ pub(crate) struct Lineage {
     /// The fingerprints of applied writes that counted as tried, as all do whose id an application
     /// chose.
     fingerprints: BTreeMap<OpId, Fingerprint>,
+    /// The results of applied commands, in the form in which a pair has them.
+    results: BTreeMap<OpId, Stamp>,
     /// Operations with ids up to this one may have been forgotten.
     reach: Stamp,
 }
@@ -30,6 +39,9 @@ impl Lineage {
         for ancestor in record.lineage.as_ref()? {
             match Fingerprint::in_stamp(ancestor.stamp) {
                 Some(fingerprint) => lineage.add_fingerprint(ancestor.op_id, fingerprint),
+                None if matches!(ancestor.stamp.hlc(), RESULT | TYPED_RESULT) => {
+                    lineage.results.insert(ancestor.op_id, ancestor.stamp);
+                }
                 None => lineage.add(ancestor.op_id, ancestor.stamp),
             }
         }
@@ -69,28 +81,43 @@ impl Lineage {
         self.fingerprints.insert(op_id, fingerprint);
     }
 
-    /// Returns the number of operations and fingerprints together.
-    pub(crate) fn pairs(&self) -> usize {
-        self.operations.len() + self.fingerprints.len()
+    /// Returns the result of an applied command, if it is known.
+    pub(crate) fn result(&self, op_id: OpId) -> Option<i64> {
+        let result = self.results.get(&op_id)?;
+        Mark::ResultRecalled.meet();
+        Some(result.origin().cast_signed())
     }
 
-    /// Adds the fingerprints of `made_by` and of the operations in `carried`, until it has `most`
-    /// pairs.
+    pub(crate) fn add_result(&mut self, op_id: OpId, result: i64, is_typed: bool) {
+        let kind = if is_typed { TYPED_RESULT } else { RESULT };
+        let stamp = Stamp::from_hlc(kind, result.cast_unsigned());
+        self.results.insert(op_id, stamp);
+    }
+
+    fn result_pair(&self, op_id: OpId, kind: u64) -> Option<Ancestor> {
+        let stamp = *self.results.get(&op_id)?;
+        (stamp.hlc() == kind).then_some(Ancestor { op_id, stamp })
+    }
+
+    /// Returns the number of operations, fingerprints and results together.
+    pub(crate) fn pairs(&self) -> usize {
+        self.operations.len() + self.fingerprints.len() + self.results.len()
+    }
+
+    /// Adds the fingerprints and then the untyped results of `made_by` and of the operations in
+    /// `carried`, until it has `most` pairs.
     ///
-    /// Each is a second pair with the id of its operation. A proposer that knows no fingerprints
-    /// takes the higher stamp of two pairs with one id, which is the true one.
-    pub(crate) fn add_fingerprints_to(
-        &self,
-        carried: &mut Vec<Ancestor>,
-        made_by: OpId,
-        most: usize,
-    ) {
-        let ids = std::iter::once(made_by).chain(carried.iter().map(|pair| pair.op_id));
-        let pairs = ids.filter_map(|op_id| {
+    /// Each is another pair with the id of its operation. A proposer that knows neither takes the
+    /// highest stamp of the pairs with one id, which is the true one.
+    pub(crate) fn add_details_to(&self, carried: &mut Vec<Ancestor>, made_by: OpId, most: usize) {
+        let applied = carried.iter().filter(|it| it.stamp.hlc() > TYPED_RESULT);
+        let ids = std::iter::once(made_by).chain(applied.map(|it| it.op_id));
+        let fingerprints = ids.clone().filter_map(|op_id| {
             let stamp = self.fingerprint(op_id)?.to_stamp();
             Some(Ancestor { op_id, stamp })
         });
-        let pairs: Vec<_> = pairs.take(most.saturating_sub(carried.len())).collect();
+        let pairs = fingerprints.chain(ids.filter_map(|it| self.result_pair(it, RESULT)));
+        let pairs = Vec::from_iter(pairs.take(most.saturating_sub(carried.len())));
         carried.extend(pairs);
     }
 
@@ -103,17 +130,17 @@ impl Lineage {
     pub(crate) fn remove(&mut self, op_id: OpId) {
         self.operations.remove(&op_id);
         self.fingerprints.remove(&op_id);
+        self.results.remove(&op_id);
     }
 
     /// Forgets the operations before `oldest`, except for the last `least` ones. Forgets more if
     /// there are more than `most`.
     pub(crate) fn forget(&mut self, oldest: Millis, least: usize, most: usize) {
         while self.len() > least
-            && let Some(first) = self.operations.first_entry()
-            && (first.key().wall() < oldest || self.len() > most)
+            && let Some(&op_id) = self.operations.keys().next()
+            && (op_id.wall() < oldest || self.len() > most)
         {
-            let (op_id, _) = self.operations.pop_first().expect("just seen");
-            self.fingerprints.remove(&op_id);
+            self.remove(op_id);
             self.reach = self.reach.max(op_id);
         }
     }
@@ -126,6 +153,7 @@ impl Lineage {
     pub(crate) fn forget_after(&mut self, horizon: Millis) {
         self.operations.retain(|id, _| id.wall() <= horizon);
         self.fingerprints.retain(|id, _| id.wall() <= horizon);
+        self.results.retain(|id, _| id.wall() <= horizon);
     }
 
     /// Returns the lineage and the reach that a record carries which `made_by` makes.
@@ -139,6 +167,7 @@ impl Lineage {
         oldest: Millis,
     ) -> (Vec<Ancestor>, Stamp) {
         let mut lineage = Vec::with_capacity(k.min(self.len()));
+        lineage.extend(self.result_pair(made_by, TYPED_RESULT));
         // The reach is made of ids. Operations that waited in a queue have lower ids than the
         // stamps of those before them, so a reach made of stamps would hide them.
         let others = self
@@ -146,9 +175,11 @@ impl Lineage {
             .iter()
             .rev()
             .filter(|(id, _)| **id != made_by);
-        for (&op_id, &stamp) in others {
+        for (count, (&op_id, &stamp)) in others.enumerate() {
+            let result = self.result_pair(op_id, TYPED_RESULT);
             let is_old = op_id.wall() < oldest;
-            if is_old || lineage.len() >= k {
+            if is_old || count >= k || lineage.len() + usize::from(result.is_some()) >= MOST_CARRIED
+            {
                 if is_old {
                     Mark::LineageAged.meet()
                 } else {
@@ -157,6 +188,7 @@ impl Lineage {
                 return (lineage, self.reach.max(op_id));
             }
             lineage.push(Ancestor { op_id, stamp });
+            lineage.extend(result);
         }
         (lineage, self.reach)
     }
@@ -191,7 +223,7 @@ mod tests {
             lineage.add_fingerprint(at(op), fingerprint(op));
         }
         let (mut carried, _) = lineage.carried(at(300), 2, Millis(0));
-        lineage.add_fingerprints_to(&mut carried, at(300), 4);
+        lineage.add_details_to(&mut carried, at(300), 4);
         let head = RecordHead {
             stamp: at(310),
             op_id: at(300),
@@ -215,6 +247,30 @@ mod tests {
             found,
             [None, Some(fingerprint(200)), Some(fingerprint(300))]
         );
+    }
+
+    #[test]
+    fn a_typed_result_is_carried_as_long_as_its_operation() {
+        for (is_typed, operations, results) in [(true, 512, 512), (false, 700, 325)] {
+            let mut lineage = Lineage::default();
+            for op in 1..=700 {
+                lineage.add(at(op), at(op + 1));
+                lineage.add_result(at(op), -(op as i64), is_typed);
+            }
+            let (mut carried, reach) = lineage.carried(at(700), MOST_CARRIED, Millis(0));
+            lineage.add_details_to(&mut carried, at(700), MOST_CARRIED);
+            assert!(carried.len() <= MOST_CARRIED);
+            let record = Record {
+                stamp: at(701),
+                op_id: at(700),
+                lineage: carried,
+                ..Record::absent()
+            };
+            let read = Lineage::of(&record.into()).expect("whole");
+            let known = (1..=700).filter(|op| read.result(at(*op)) == Some(-(*op as i64)));
+            assert_eq!((read.len(), known.count()), (operations, results));
+            assert_eq!(reach, at(700 - operations as u64));
+        }
     }
 
     /// Checks what the record of operation 300 carries after one with this stamp, operation, reach

@@ -6,10 +6,8 @@ use dunlin_protocol::{Ancestor, Millis, OpId, Stamp};
 
 use crate::config::Config;
 use crate::fingerprint::Fingerprint;
-use crate::lineage::Lineage;
+use crate::lineage::{Lineage, MOST_CARRIED};
 
-/// Maximum number of operations that a record carries. The storage engine takes no more.
-const MOST_CARRIED: usize = 1024;
 /// Maximum number of operations that a proposer remembers.
 const MOST_KNOWN: usize = 1 << 18;
 
@@ -71,6 +69,11 @@ impl Memory {
         self.lineage.add_fingerprint(op_id, fingerprint);
     }
 
+    /// Notes the result of a command that was added.
+    pub(crate) fn add_result(&mut self, op_id: OpId, result: i64, is_typed: bool) {
+        self.lineage.add_result(op_id, result, is_typed);
+    }
+
     /// Lowers a future reach to `present`, which covers every id that is not from the future.
     pub(crate) fn lower_reach(&mut self, present: Stamp) {
         self.lineage.lower_reach(present);
@@ -105,7 +108,7 @@ impl Memory {
             (carried, reach) = self.lineage.carried(made_by, count, oldest);
         }
         self.lineage
-            .add_fingerprints_to(&mut carried, made_by, MOST_CARRIED);
+            .add_details_to(&mut carried, made_by, MOST_CARRIED);
         (carried, reach)
     }
 

@@ -2,6 +2,7 @@
 //! key.
 //!
 //! - An [`Operation`] is what a client asks for, and an [`Outcome`] how it ended.
+//! - A [`Command`] computes a value from the current one.
 //! - A [`Record`] is what a key holds. A [`Stamp`] names it and orders it.
 //! - [`register`] has the rule of a replica, and judges what several replicas show.
 //! - [`message`], [`codec`] and [`frame`] are the wire format.
@@ -18,6 +19,7 @@ pub mod availability;
 mod canary;
 mod chunk_key;
 pub mod codec;
+mod command;
 mod concurrency;
 mod condition;
 mod consistency;
@@ -60,6 +62,7 @@ pub mod x509;
 pub use answer::Answer;
 pub use canary::Canary;
 pub use chunk_key::ChunkKey;
+pub use command::{Command, CommandError, hash};
 pub use concurrency::{ConcurrencyLimit, LoadClass, Ticket};
 pub use condition::{Bound, Condition, number_in};
 pub use consistency::{Consistency, ParseConsistencyError};

@@ -65,6 +65,8 @@ marks! {
     SettlesUndecided,
     /// A proposer found its operation applied by an earlier attempt.
     AlreadyApplied,
+    /// A retry or an outcome query found its result in the lineage.
+    ResultRecalled,
     /// A proposer decided that an operation never will be applied.
     DecidedNever,
     /// A proposer could not tell whether its operation had been applied.

@@ -316,8 +316,8 @@ impl Client {
         Ok(asked.collect())
     }
 
-    /// Fails with `KEYSPACE_FULL` if the quota of a keyspace does not allow `bytes` more. Only what
-    /// nodes tell soon counts as held.
+    /// Fails with `KEYSPACE_FULL` if the quota of a keyspace does not allow `bytes` more. Only the
+    /// usage that nodes report in time counts.
     pub(crate) async fn check_quota(&self, keyspace: &Keyspace, bytes: u64) -> Result<(), Error> {
         let (name, most, mut held) = (&keyspace.name, keyspace.max_bytes, 0);
         if most == 0 {

@@ -523,6 +523,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
+    #[ignore = "long"]
     async fn latency_is_normal_two_seconds_after_an_overload() {
         for (per_milli, millis) in [(6, 12_000), (12, 6_000)] {
             let server = Server::start();

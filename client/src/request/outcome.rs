@@ -6,7 +6,7 @@ use std::time::Duration;
 use dunlin_protocol::{Action, KeyspaceId, OpId, Outcome, Stamp, Status};
 
 use super::succession::MISPLACED;
-use super::{Answer, Call, Draft, ResponseFuture};
+use super::{Answer, Call, Draft, ResponseFuture, Written};
 use crate::client::Client;
 use crate::error::Error;
 use crate::time::ticks::end_of;
@@ -44,7 +44,7 @@ impl OutcomeQuery {
     pub(super) async fn in_keyspace(
         mut self,
         keyspace: KeyspaceId,
-    ) -> Result<Option<Stamp>, Error> {
+    ) -> Result<Option<Written>, Error> {
         let (key, op_id) = (self.draft.check()?, self.op_id);
         let call = Call {
             draft: &self.draft,
@@ -68,19 +68,23 @@ impl OutcomeQuery {
             // An id of the application may also have been sent to another keyspace of this name.
             Status::NotApplied if is_shared => {
                 self.draft.client.pin = None;
-                return match self.await {
+                return match self.send().await {
                     Err(error) if error.status() == Status::UnknownKeyspace => Ok(None),
                     found => found,
                 };
             }
             _ => {}
         }
-        version_in(Answer {
+        written_in(Answer {
             outcome,
             op_id,
             keyspace,
             key,
         })
+    }
+
+    async fn send(self) -> Result<Option<Written>, Error> {
+        written_in(self.draft.send(Action::Outcome, self.op_id).await?)
     }
 
     /// Sets the time limit of the query.
@@ -95,13 +99,17 @@ impl IntoFuture for OutcomeQuery {
     type IntoFuture = ResponseFuture<Option<Stamp>>;
 
     fn into_future(self) -> Self::IntoFuture {
-        Box::pin(async move { version_in(self.draft.send(Action::Outcome, self.op_id).await?) })
+        Box::pin(async move { Ok(self.send().await?.map(|it| it.version)) })
     }
 }
 
-fn version_in(answer: Answer) -> Result<Option<Stamp>, Error> {
+fn written_in(answer: Answer) -> Result<Option<Written>, Error> {
     match answer.outcome.status {
-        Status::Ok => Ok(Some(answer.outcome.version)),
+        Status::Ok => Ok(Some(Written {
+            version: answer.outcome.version,
+            op_id: answer.op_id,
+            number: answer.outcome.number,
+        })),
         Status::NotApplied => Ok(None),
         _ => Err(answer.into()),
     }

@@ -75,13 +75,7 @@ impl Client {
                 .outcome(&doubt.key, doubt.op_id)
                 .timeout(deadline.saturating_duration_since(Instant::now()));
             let error = match Box::pin(query.in_keyspace(doubt.keyspace)).await {
-                Ok(Some(version)) => {
-                    return Settled::Applied(Written {
-                        version,
-                        op_id: doubt.op_id,
-                        number: None,
-                    });
-                }
+                Ok(Some(written)) => return Settled::Applied(written),
                 Ok(None) => {
                     // The message of the doubt says that the write may have been applied.
                     return Settled::NotApplied(Error::refused(Status::NotApplied, ""));

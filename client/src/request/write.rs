@@ -6,7 +6,7 @@ use dunlin_protocol::{
     Attributes, Bound, Condition, Edit, Expiry, Level, Mutation, OpId, Receipt, Stamp, Status,
     WHOLE_LEN, number_in, parse_idempotency_key,
 };
-use dunlin_protocol::{Consistency, Millis, RegionalReceipt};
+use dunlin_protocol::{Command, Consistency, Millis, RegionalReceipt, Version};
 
 use super::receipt::Detail;
 use super::{Draft, Refusal, Settled};
@@ -136,6 +136,18 @@ impl Write {
             expiry: Expiry::Keep,
         };
         Self::new(draft, mutation)
+    }
+
+    /// Returns the write that carries a command, unless the cluster or a request cannot take it.
+    #[doc(hidden)]
+    pub fn command(client: &Client, key: impl IntoBytes, command: Command) -> Option<Self> {
+        let is_known = client.cluster_version() >= Version::COMMANDS;
+        let (conditions, edit) = is_known.then(|| command.encode())??;
+        let expiry = Expiry::Keep;
+        Some(Self {
+            conditions,
+            ..Self::new(Draft::new(client, key), Mutation::Edit { edit, expiry })
+        })
     }
 
     pub(crate) fn expire(client: &Client, key: impl IntoBytes, ttl: Duration) -> Self {

@@ -21,6 +21,8 @@ pub(super) struct Counts {
     pub(super) at_all: u64,
     /// Answers that were held back for a turn.
     pub(super) held: u64,
+    /// Steps after which a blind write waited for a turn.
+    pub(super) delayed: u64,
     /// Quorum reads that found a plain value expired.
     pub(super) expired_plainly: u64,
     /// Writes that were applied after a future stamp.
@@ -45,6 +47,7 @@ impl Counts {
         self.stubs += other.stubs;
         self.at_all += other.at_all;
         self.held += other.held;
+        self.delayed += other.delayed;
         self.expired_plainly += other.expired_plainly;
         self.successors += other.successors;
     }

@@ -70,6 +70,8 @@ pub(crate) enum Rule {
     FastNeedsAll,
     /// F3: no fast round builds on a plain record with an expiry.
     ExpiryNeedsPromises,
+    /// 2.1: the lineage has the results of commands.
+    Results,
 }
 
 /// Returns what a proposer without the rule sees of the views.

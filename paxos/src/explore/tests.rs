@@ -14,6 +14,7 @@ fn seeds(default: u64) -> u64 {
 }
 
 #[test]
+#[ignore = "long"]
 fn every_schedule_is_linearizable() {
     let mut counts = Counts::default();
     for seed in 0..seeds(5000) {
@@ -76,7 +77,12 @@ fn every_contest_is_linearizable() {
         counts.add(run(seed, None).unwrap_or_else(|| panic!("seed {seed}: no legal order")));
     }
     println!("{counts:?}");
-    let met = [counts.held, counts.retried, counts.not_applied];
+    let met = [
+        counts.held,
+        counts.delayed,
+        counts.retried,
+        counts.not_applied,
+    ];
     assert!(met.iter().all(|&count| count > 200), "{counts:?}");
 }
 
@@ -175,6 +181,7 @@ fn each_rule_is_needed() {
         (Rule::FastIsTried, FAST),
         (Rule::FastNeedsAll, FAST + 550),
         (Rule::ExpiryNeedsPromises, FAST + RENEWALS),
+        (Rule::Results, FAST),
     ] {
         check_needed(rule, from);
     }

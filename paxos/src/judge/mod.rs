@@ -7,7 +7,7 @@ mod writing;
 
 use dunlin_protocol::register::RecordView;
 use dunlin_protocol::{
-    Action, Condition, Content, Mark, Millis, Mutation, OpId, RecordHead, Stamp,
+    Action, Command, Condition, Content, Mark, Millis, Mutation, OpId, RecordHead, Stamp,
 };
 
 use crate::effect::Ending;
@@ -178,7 +178,10 @@ impl Case<'_> {
         };
         match self.memory() {
             Memory::Never => return settle(Ending::NotApplied),
-            Memory::Applied(version) => return settle(Ending::OutcomeApplied { version }),
+            Memory::Applied(version) => {
+                let number = self.lineage.result(self.op_id);
+                return settle(Ending::OutcomeApplied { version, number });
+            }
             Memory::Nothing if self.lineage.reach() >= self.op_id => return Judgement::Unknown,
             Memory::Nothing => {}
         }
@@ -235,6 +238,7 @@ impl Case<'_> {
             Err(Stop::Fails) => return self.refuse(),
             Err(Stop::NotANumber) => return self.fail(Ending::NotANumber),
             Err(Stop::TooLarge) => return self.fail(Ending::TooLarge),
+            Err(Stop::WrongType) => return self.fail(Ending::WrongType),
         };
         let draft = Draft {
             op_id: self.op_id,
@@ -295,9 +299,11 @@ impl Case<'_> {
     fn already_applied(&self, version: Stamp, mutation: &Mutation) -> Ending {
         Mark::AlreadyApplied.meet();
         let is_current = self.head().op_id == self.op_id;
+        // The record of a typed command does not show what it was.
+        let is_evident = is_current && !Command::is_marked(self.action);
         let is_other = match self.lineage.fingerprint(self.op_id) {
             Some(known) => !known.is_repeated_by(self.action, version),
-            None => is_current && self.differs(mutation),
+            None => is_evident && self.differs(mutation),
         };
         if is_other {
             return Ending::Reused;
@@ -308,14 +314,15 @@ impl Case<'_> {
                 let expires_at = stored.map_or(Millis::NONE, |(_, expires_at)| expires_at);
                 (None, expires_at)
             }
-            Mutation::Edit { edit, .. } if is_current => {
-                (self.number_of(edit), self.head().expires_at)
-            }
+            Mutation::Edit { edit, .. } if is_current => (
+                self.number_of(edit).filter(|_| is_evident),
+                self.head().expires_at,
+            ),
             Mutation::Edit { .. } => (None, Millis::NONE),
         };
         Ending::Applied {
             version,
-            number,
+            number: number.or_else(|| self.lineage.result(self.op_id)),
             expires_at,
         }
     }

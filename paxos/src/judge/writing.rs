@@ -2,7 +2,9 @@
 
 use std::cmp::Ordering;
 
-use dunlin_protocol::{Bound, Condition, Content, Edit, Millis, Mutation, WHOLE_LEN, number_in};
+use dunlin_protocol::{
+    Bound, Command, CommandError, Condition, Content, Edit, Millis, Mutation, number_in,
+};
 
 use super::Case;
 
@@ -10,7 +12,7 @@ use super::Case;
 pub(super) struct Change {
     pub(super) content: Content,
     pub(super) expires_at: Millis,
-    /// The sum after an increment, or the length after an append.
+    /// The result of a command, such as the sum after an increment.
     pub(super) number: Option<i64>,
 }
 
@@ -24,6 +26,19 @@ pub(super) enum Stop {
     NotANumber,
     /// The value is too large to be compared or changed, or would be too large then.
     TooLarge,
+    /// The value has another type than the command.
+    WrongType,
+}
+
+impl From<CommandError> for Stop {
+    fn from(error: CommandError) -> Self {
+        match error {
+            CommandError::Unmet => Self::Fails,
+            CommandError::NotANumber | CommandError::Overflow => Self::NotANumber,
+            CommandError::TooLarge => Self::TooLarge,
+            _ => Self::WrongType,
+        }
+    }
 }
 
 impl Case<'_> {
@@ -33,67 +48,48 @@ impl Case<'_> {
         conditions: &[Condition],
         mutation: &Mutation,
     ) -> Result<Change, Stop> {
+        let Mutation::Edit { edit, expiry } = mutation else {
+            self.check_all(conditions)?;
+            let stored = mutation.stored(self.op_id);
+            let (content, expires_at) = stored.unwrap_or((Content::Tombstone, Millis::NONE));
+            return Ok(Change {
+                content,
+                expires_at,
+                number: None,
+            });
+        };
+        let command = Command::decode(conditions, edit);
+        if let Command::Bytes(_) = command {
+            self.check_all(conditions)?;
+        }
+        let current = self.is_live().then(|| self.content()).transpose()?;
+        let (content, number) = command.apply(current)?;
+        // Admission has put the keyspace's limit here.
+        if matches!(edit, Edit::Append { max_len: Some(most), .. } if content.full_len() > *most) {
+            return Err(Stop::TooLarge);
+        }
+        let expires_at = match content {
+            Content::Tombstone => Millis::NONE,
+            _ => expiry.of(self.op_id, current.map(|_| self.head().expires_at)),
+        };
+        Ok(Change {
+            content,
+            expires_at,
+            number,
+        })
+    }
+
+    fn check_all(&self, conditions: &[Condition]) -> Result<(), Stop> {
         match conditions {
             // Together, these name a tombstone, or with zero a key that has no record.
             [Condition::Absent, Condition::Version(version)]
             | [Condition::Version(version), Condition::Absent]
-                if !self.is_live() && self.head().version == *version => {}
-            _ => conditions.iter().try_for_each(|c| self.check(c))?,
+                if !self.is_live() && self.head().version == *version =>
+            {
+                Ok(())
+            }
+            _ => conditions.iter().try_for_each(|it| self.check(it)),
         }
-        let (edit, expiry) = match mutation {
-            Mutation::Put { .. } | Mutation::PutChunked { .. } | Mutation::Delete => {
-                let stored = mutation.stored(self.op_id);
-                let (content, expires_at) = stored.unwrap_or((Content::Tombstone, Millis::NONE));
-                return Ok(Change {
-                    content,
-                    expires_at,
-                    number: None,
-                });
-            }
-            Mutation::Edit { edit, expiry } => (edit, expiry),
-        };
-        let present = if self.is_live() {
-            Some(self.content()?)
-        } else {
-            None
-        };
-        let attributes = || present.and_then(Content::attributes).cloned();
-        let (content, number) = match edit {
-            Edit::Keep => (present.ok_or(Stop::Fails)?.clone(), None),
-            Edit::Increment { by, min, max } => {
-                let number = present.map_or(Some(0), |present| number_in(present.bytes()?));
-                let sum = number.and_then(|number| number.checked_add(*by));
-                let sum = sum.ok_or(Stop::NotANumber)?;
-                if min.is_some_and(|min| sum < min) || max.is_some_and(|max| sum > max) {
-                    return Err(Stop::Fails);
-                }
-                let (value, mut attributes) = (sum.to_string(), attributes().unwrap_or_default());
-                attributes.drop_stale_digests(|| blake3::hash(value.as_bytes()));
-                (Content::Value(value.into(), attributes), Some(sum))
-            }
-            Edit::Append { bytes, max_len } => {
-                let len = present.map_or(0, Content::full_len) + bytes.len() as u64;
-                if max_len.is_some_and(|most| len > most) {
-                    return Err(Stop::Fails);
-                }
-                let before: &[u8] = match present {
-                    Some(present) => present.bytes().ok_or(Stop::TooLarge)?,
-                    None => &[],
-                };
-                if len > WHOLE_LEN as u64 {
-                    return Err(Stop::TooLarge);
-                }
-                let value = [before, bytes].concat().into();
-                let content = Content::Value(value, attributes().unwrap_or_default());
-                (content, i64::try_from(len).ok())
-            }
-        };
-        let expires_at = present.map(|_| self.head().expires_at);
-        Ok(Change {
-            content,
-            expires_at: expiry.of(self.op_id, expires_at),
-            number,
-        })
     }
 
     /// Fails if the condition does not hold.

@@ -50,18 +50,21 @@ impl Proposer {
         holders: usize,
     ) -> Option<RecordView> {
         let (now, has_winner) = (cx.now.tick, self.batch.iter().any(Item::has_won));
-        if !has_winner && self.turns.is_empty() {
-            self.turns.open = None;
+        let has_loser = self.batch.iter().any(Item::has_lost);
+        let is_applied = |item: &Item| item.is_proposed && item.is_blind();
+        self.turns.is_overwritten |= self.batch.iter().any(is_applied);
+        let is_overtaken = has_loser && std::mem::take(&mut self.turns.is_overwritten);
+        if !has_winner && !is_overtaken && self.turns.is_empty() && self.turns.open.is_none() {
             return None;
         }
         let record = shown(record);
         #[cfg(test)]
         self.bend_late_losers(cx, &record);
-        let has_rival = self.turns.has_losers()
-            || self.batch.iter().any(Item::has_lost)
-            || self.queue.iter().any(Item::contends);
-        if has_winner && has_rival {
-            self.turns.note_contest(now, 2 * self.longest_hold());
+        let has_rival =
+            self.turns.has_losers() || has_loser || self.queue.iter().any(Item::contends);
+        if has_winner && has_rival || is_overtaken {
+            self.turns
+                .note_contest(now, 2 * self.longest_hold(), is_overtaken);
         }
         let is_hot = self.turns.is_hot(now, self.config.turns_after);
         let continues = has_rival || !has_winner && self.turns.open.is_some();
@@ -98,7 +101,8 @@ impl Proposer {
         if self.queue.iter().any(may_win) {
             return;
         }
-        let until = cx.now.tick + SHORTEST_TURN + self.distance() * 3 / 2;
+        let until =
+            cx.now.tick + SHORTEST_TURN * (1 << self.turns.doublings) + self.distance() * 3 / 2;
         if let Some(loser) = self.turns.next_loser(until) {
             self.tell(cx, loser, &record);
             self.turns.open = Some(Box::new(Turn { record, until }));
@@ -107,24 +111,39 @@ impl Proposer {
         }
     }
 
-    /// T3: returns whether an operation waits for the round of the client whose turn it is. It
-    /// would only fail in a round of its own.
+    /// T3: returns whether an operation waits for the round of the client whose turn it is. In
+    /// a round of its own, it would only fail, or make that client fail.
     pub(super) fn awaits_turn(&self, cx: &Context<'_>, item: &Item) -> bool {
         self.turns.open.as_ref().is_some_and(|turn| {
-            item.held_until.is_some_and(|until| turn.until <= until)
-                && self.failure(cx, item, &turn.record).is_some()
+            turn.may_delay(item)
+                && (item.is_blind() || self.failure(cx, item, &turn.record).is_some())
         })
     }
 
-    /// Closes the open turn if this operation uses it. The last winner cannot overtake it any more.
-    pub(super) fn take_turn(&mut self, cx: &Context<'_>, item: &Item) {
-        if let Some(turn) = &self.turns.open
-            && item.contends()
-            && self.failure(cx, item, &turn.record).is_none()
-        {
-            self.turns.open = None;
+    /// T3: moves the blind writes that wait for the turn to the end of the queue. Returns how many
+    /// operations the next round may take, which is at least one if there is one.
+    pub(super) fn sort_queue(&mut self) -> usize {
+        let Some(turn) = &self.turns.open else {
+            return self.queue.len();
+        };
+        let waits = |item: &Item| item.is_blind() && turn.may_delay(item);
+        self.queue.make_contiguous().sort_by_key(waits);
+        match self.queue.partition_point(|item| !waits(item)) {
+            0 => self.queue.len(),
+            count => count,
+        }
+    }
+
+    /// Returns whether this operation uses the open turn, and closes the turn then. The last winner
+    /// cannot overtake it any more.
+    pub(super) fn take_turn(&mut self, cx: &Context<'_>, item: &Item) -> bool {
+        let has_turn = (self.turns.open.as_ref())
+            .is_some_and(|turn| item.contends() && self.failure(cx, item, &turn.record).is_none());
+        if has_turn {
+            (self.turns.open, self.turns.doublings) = (None, 0);
             self.release_winners();
         }
+        has_turn
     }
 
     /// T4: answers all contenders if the turn has passed unused, and otherwise those whose time is
@@ -162,7 +181,7 @@ impl Proposer {
 
     /// T2: answers an operation that was held back. A loser learns of the record that was chosen
     /// last, if that fails its condition, too. The Accept of this record left after the loser had
-    /// arrived, so the key held it while the loser was in flight.
+    /// arrived, so the key held it while the loser's request was in flight.
     fn tell(&mut self, cx: &Context<'_>, mut item: Item, record: &RecordView) {
         if item.has_lost() {
             let newer = self.failure(cx, &item, record);
@@ -231,6 +250,11 @@ impl Proposer {
             current: record.head.version,
             found: Some(record.clone()),
         })
+    }
+
+    /// Whether a blind write is queued during a turn.
+    pub(crate) fn delays_write(&self) -> bool {
+        self.turns.open.is_some() && self.queue.iter().any(Item::is_blind)
     }
 
     /// Returns how many answers are held back.

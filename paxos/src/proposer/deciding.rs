@@ -2,7 +2,9 @@
 //! one operation after the other (2.1).
 
 use dunlin_protocol::register::{RecordView, RegisterRequest, combine};
-use dunlin_protocol::{Ballot, Content, DrawError, Mark, Record, ReplicaSet, Stamp, WHOLE_LEN};
+use dunlin_protocol::{
+    Ballot, Command, Content, DrawError, Mark, Record, ReplicaSet, Stamp, WHOLE_LEN,
+};
 
 use crate::config::Context;
 use crate::effect::Ending;
@@ -258,6 +260,12 @@ impl Proposer {
                     && let Some(fingerprint) = Fingerprint::of(&attempt.action)
                 {
                     self.memory.add_fingerprint(attempt.op_id, fingerprint);
+                }
+                let is_typed = Command::is_marked(&attempt.action);
+                if let Reply::Own { number: Some(it) } = answer
+                    && (is_typed || self.keeps_results)
+                {
+                    self.memory.add_result(attempt.op_id, it, is_typed);
                 }
                 Step::Follows { record, answer }
             }

@@ -1,6 +1,6 @@
 //! `Item`: an operation in the hands of a proposer.
 
-use dunlin_protocol::{Action, Canary, Failure, Quorums, ReplicaSet, Stamp, Tick};
+use dunlin_protocol::{Action, Canary, Command, Failure, Quorums, ReplicaSet, Stamp, Tick};
 
 use crate::attempt::Attempt;
 use crate::effect::Ending;
@@ -37,7 +37,7 @@ pub(super) struct Item {
     pub(super) decided_at: Tick,
     /// The replicas that have committed its record, or a later one.
     pub(super) committed: ReplicaSet,
-    /// Until when its answer may be held back, if it is a compare-and-set that takes turns.
+    /// Until when it may be held back for turns, if it is a write.
     pub(super) held_until: Option<Tick>,
 }
 
@@ -98,12 +98,19 @@ impl Item {
 
     /// Whether the operation competes with others for its condition.
     pub(super) fn is_conditional(&self) -> bool {
-        matches!(&self.attempt.action, Action::Write { conditions, .. } if !conditions.is_empty())
+        let action = &self.attempt.action;
+        matches!(action, Action::Write { conditions, .. } if !conditions.is_empty())
+            && !Command::is_marked(action)
     }
 
     /// Whether the operation takes turns with others (docs/protocol.md 1.12).
     pub(super) fn contends(&self) -> bool {
-        self.held_until.is_some()
+        self.held_until.is_some() && self.attempt.compares()
+    }
+
+    /// Whether it is a write that need not know the current version, and so never loses.
+    pub(super) fn is_blind(&self) -> bool {
+        self.held_until.is_some() && !self.attempt.compares()
     }
 
     /// Whether it is a contender that the present proposal applies.

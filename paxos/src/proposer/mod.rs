@@ -126,6 +126,8 @@ pub struct Proposer {
     future: Stamp,
     /// Whether all replicas accept successors. Otherwise a future stamp counts as a refusal.
     has_successors: bool,
+    /// Whether the lineage gets the results of increments and appends.
+    keeps_results: bool,
     effects: VecDeque<Effect>,
     #[cfg(test)]
     broken: Option<Rule>,
@@ -174,6 +176,7 @@ impl Proposer {
             seen: Stamp::ZERO,
             future: Stamp::ZERO,
             has_successors: true,
+            keeps_results: false,
             effects: VecDeque::new(),
             #[cfg(test)]
             broken: None,
@@ -208,6 +211,11 @@ impl Proposer {
         self.has_successors = are_allowed;
     }
 
+    /// Lets records carry the results of increments and appends, so that retries learn them.
+    pub fn keep_results(&mut self) {
+        self.keeps_results = true;
+    }
+
     /// Lets the Commits that no operation waits for leave as [`Effect::Notify`].
     pub fn allow_notifications(&mut self) {
         self.notifies = true;
@@ -229,8 +237,8 @@ impl Proposer {
         self.submit_with_slack(cx, number, attempt, Duration::ZERO);
     }
 
-    /// Takes an operation like [`submit`](Self::submit). If it is a compare-and-set on a contested
-    /// key, its answer may be held back for up to `slack`, so that the clients take turns.
+    /// Takes an operation like [`submit`](Self::submit). If it is a write to a contested key, it
+    /// may be held back for up to `slack`, so that the clients take turns.
     pub fn submit_with_slack(
         &mut self,
         cx: &mut Context<'_>,
@@ -243,12 +251,15 @@ impl Proposer {
         if cx.clock.observe(item.attempt.op_id, cx.now.wall).is_err() {
             return self.finish(item, Ending::ClockSkew);
         }
-        if !slack.is_zero() && item.attempt.compares() {
-            item.held_until = Some(cx.now.tick + slack.min(self.longest_hold()));
+        if !slack.is_zero() && item.attempt.action.is_write() {
+            // A blind write waits for one turn at a time, also behind a long queue.
+            let hold = item.attempt.compares().then(|| self.longest_hold());
+            item.held_until = Some(cx.now.tick + hold.map_or(slack, |it| it.min(slack)));
         }
-        self.take_turn(cx, &item);
+        let has_turn = self.take_turn(cx, &item);
         let is_due = matches!(self.state, State::Rest(_)) && !self.awaits_turn(cx, &item);
-        self.queue.push_back(item);
+        let place = if has_turn { 0 } else { self.queue.len() };
+        self.queue.insert(place, item);
         if is_due {
             self.begin(cx);
         }
@@ -451,7 +462,7 @@ impl Proposer {
         };
         self.single = self.single.saturating_sub(1);
         self.put_back(most);
-        let free = (most - self.batch.len()).min(self.queue.len());
+        let free = (most - self.batch.len()).min(self.sort_queue());
         self.batch.extend(self.queue.drain(..free));
         for item in &mut self.batch {
             self.seen = self.seen.max(item.attempt.op_id);

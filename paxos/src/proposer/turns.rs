@@ -18,6 +18,7 @@ const EARLY: Duration = Duration::from_millis(2);
 const MISS: i32 = 16;
 /// The score stays below this, so that a few missed turns in a row end the turns.
 const HIGHEST_SCORE: i32 = 4 * MISS;
+const MOST_DOUBLINGS: u32 = 3;
 
 /// The time in which a loser can retry without a rival who knows the same version.
 #[derive(Debug)]
@@ -25,6 +26,13 @@ pub(super) struct Turn {
     /// The record that was chosen last, without its lineage.
     pub(super) record: RecordView,
     pub(super) until: Tick,
+}
+
+impl Turn {
+    /// Whether an operation may be held back until the turn ends.
+    pub(super) fn may_delay(&self, item: &Item) -> bool {
+        item.held_until.is_some_and(|until| self.until <= until)
+    }
 }
 
 /// The contenders that wait for their answers. Each is decided, and has an ending that may leave at
@@ -42,11 +50,19 @@ pub(super) struct Turns {
     score: i32,
     /// Until when the last contested win counts.
     contested_until: Option<Tick>,
+    /// Whether a blind write was applied since a contender last lost.
+    pub(super) is_overwritten: bool,
+    /// Whether the last contest was lost to a blind write.
+    is_overtaken: bool,
+    /// How many times the turn has doubled, because losers to blind writes have missed theirs.
+    pub(super) doublings: u32,
 }
 
 impl Turns {
-    /// Notes a win against a rival. Earlier ones count only if each came `within` the last.
-    pub(super) fn note_contest(&mut self, now: Tick, within: Duration) {
+    /// Notes that a contender has lost to another write. Earlier losses count only if each came
+    /// `within` the last.
+    pub(super) fn note_contest(&mut self, now: Tick, within: Duration, is_overtaken: bool) {
+        self.is_overtaken = is_overtaken;
         if !self.is_contested(now) {
             self.score = self.score.min(0);
         }
@@ -54,9 +70,12 @@ impl Turns {
         self.contested_until = Some(now + within);
     }
 
-    /// Notes that nobody has used a turn.
+    /// Notes that nobody has used a turn. Beside blind writes, a slow client can only win in a
+    /// longer one. That costs more, so the share of time in unused turns stays the same.
     pub(super) fn note_miss(&mut self) {
-        self.score = (self.score - MISS).max(-MISS);
+        let cost = MISS << self.doublings;
+        self.score = (self.score - cost).max(-cost);
+        self.doublings = (self.doublings + 1).min(MOST_DOUBLINGS) * u32::from(self.is_overtaken);
     }
 
     fn is_contested(&self, now: Tick) -> bool {

@@ -16,7 +16,7 @@ const FLOORS: &[(&str, &[&str])] = &[
             "frame",
             "answer message",
             "register request_options",
-            "operation",
+            "command operation",
             "condition mutation receipt",
             "record",
             "concurrency outliers s3_keys system tokens topology x509",

@@ -16,6 +16,7 @@ mod unsupported;
 
 pub(crate) use expiry::Expire;
 pub(crate) use glob::Glob;
+pub(crate) use hashes::HashOp;
 pub(crate) use op::{Kind, Op};
 pub(crate) use scanning::ScanOptions;
 pub(crate) use state::{Change, Context, Entry, Expiry, State, is_over_limit, type_name};

@@ -1,12 +1,10 @@
 //! `State`: what a key holds, and how commands have changed it.
 
 use bytes::Bytes;
-use dunlin_protocol::Attributes;
+use dunlin_protocol::{Attributes, hash};
 
 use crate::resp::Reply;
 
-/// The attribute that marks a hash.
-const HASH: (&str, &str) = ("redis-type", "hash");
 const WRONG_TYPE: Reply =
     Reply::error("WRONGTYPE Operation against a key holding the wrong kind of value");
 pub(super) const TOO_LONG: Reply =
@@ -68,11 +66,11 @@ pub(crate) struct State {
 
 /// Returns what `TYPE` says of a value.
 pub(crate) fn type_name(attributes: &Attributes) -> &'static str {
-    let is_hash = attributes
-        .0
-        .iter()
-        .any(|(name, value)| (&**name, &**value) == HASH);
-    if is_hash { HASH.1 } else { "string" }
+    if hash::is_hash(attributes) {
+        "hash"
+    } else {
+        "string"
+    }
 }
 
 impl Expiry {
@@ -127,13 +125,6 @@ impl State {
             .get_or_insert(Entry::new(Bytes::new(), Expiry::Default));
         entry.value = value;
         entry
-    }
-
-    pub(super) fn edit_hash(&mut self, value: Bytes) {
-        let attributes = &mut self.edit(value).attributes;
-        if attributes.is_empty() {
-            attributes.0.push((HASH.0.to_owned(), HASH.1.to_owned()));
-        }
     }
 
     /// Returns whether there was a value.

@@ -4,6 +4,7 @@ use std::ops::Deref;
 
 use bytes::Bytes;
 use dunlin_protocol::Right;
+use dunlin_protocol::hash::HashEdit;
 
 use super::expiry::{Expire, Unit};
 use super::hashes::HashOp;
@@ -264,7 +265,9 @@ pub(crate) static COMMANDS: &[Command] = &[
     write("getset", 3, |it| {
         Ok(Op::Set(Set::new(&it[0], Guard::None, Answer::OldValue)))
     }),
-    write("hdel", -3, |it| Ok(Op::Hash(HashOp::Delete(it.to_vec())))),
+    write("hdel", -3, |it| {
+        Ok(Op::Hash(HashOp::Edit(HashEdit::Delete(it.to_vec()))))
+    }),
     control("hello", -1, Control::Hello),
     read("hexists", 3, |it| {
         Ok(Op::Hash(HashOp::Exists(it[0].clone())))
@@ -280,7 +283,8 @@ pub(crate) static COMMANDS: &[Command] = &[
     read("hscan", -3, HashOp::parse_scan),
     write("hset", -4, |it| HashOp::parse_set(it, true)),
     write("hsetnx", 4, |it| {
-        Ok(Op::Hash(HashOp::SetIfAbsent(it[0].clone(), it[1].clone())))
+        let edit = HashEdit::SetIfAbsent([it[0].clone(), it[1].clone()]);
+        Ok(Op::Hash(HashOp::Edit(edit)))
     }),
     read("hstrlen", 3, |it| {
         Ok(Op::Hash(HashOp::Length(it[0].clone())))

@@ -2,9 +2,12 @@
 
 use bytes::Bytes;
 use dunlin_client::{Condition, Error, Level, Status, Write, Written};
+use dunlin_protocol::Command;
+use dunlin_protocol::hash::HashEdit;
 
 use super::target::{Target, ttl};
-use crate::command::{Expire, Expiry, Guard, Op, Set, State};
+use super::updates::{Updates, may_spare_others};
+use crate::command::{Expire, Expiry, Guard, HashOp, Op, Set, State};
 use crate::resp::Reply;
 
 impl Target {
@@ -13,11 +16,18 @@ impl Target {
         &self,
         key: &Bytes,
         op: &Op,
+        updates: &Updates,
     ) -> Result<Option<Reply>, Error> {
         let client = &self.client;
         let write = match op {
             Op::Increment(by) if !self.context.has_strict_integers => {
                 return self.increment(key, *by).await;
+            }
+            Op::Hash(op @ (HashOp::Edit(edit) | HashOp::Store(edit))) => {
+                let Some(_slot) = updates.begin_edit(key, self) else {
+                    return Ok(None);
+                };
+                return self.edit_hash(key, op, edit).await;
             }
             Op::Delete if !self.has_conditions => return self.delete_plainly(key).await.map(Some),
             Op::Delete => client.delete(key.clone()).if_present(),
@@ -49,6 +59,33 @@ impl Target {
         self.write(key, state.entry).condition(condition)
     }
 
+    async fn edit_hash(
+        &self,
+        key: &Bytes,
+        op: &HashOp,
+        edit: &HashEdit,
+    ) -> Result<Option<Reply>, Error> {
+        let Some(write) = Write::command(&self.client, key.clone(), Command::Hash(edit.clone()))
+        else {
+            return Ok(None);
+        };
+        match self.decide(write).await {
+            Ok(written) => Ok(Some(
+                written
+                    .number
+                    .map_or_else(|| lost(written), |it| op.reply(it)),
+            )),
+            Err(Error::Precondition { .. }) => {
+                let may_be_void = matches!(edit, HashEdit::Delete(_) | HashEdit::SetIfAbsent(_));
+                Ok(may_be_void.then_some(Reply::Integer(0)))
+            }
+            // The compare-and-set loop words errors as Redis does, lets an oversized hash shrink,
+            // and retries.
+            Err(error) if is_worth_a_read(&error) => Ok(None),
+            Err(error) => Err(error),
+        }
+    }
+
     async fn increment(&self, key: &Bytes, by: i64) -> Result<Option<Reply>, Error> {
         let written = match self.decide(self.client.increment(key.clone(), by)).await {
             Ok(Written {
@@ -68,10 +105,8 @@ impl Target {
             .ok()
             .flatten()
             .filter(|it| it.version == written.version);
-        Ok(Some(match own.and_then(|it| it.number().ok()) {
-            Some(sum) => Reply::Integer(sum),
-            None => Reply::Error(format!("UNKNOWN the increment was applied, but its result was lost. Its operation id is {}", written.op_id).into()),
-        }))
+        let sum = own.and_then(|it| it.number().ok());
+        Ok(Some(sum.map_or_else(|| lost(written), Reply::Integer)))
     }
 
     /// A condition could miss a value that was written below a quorum, and leave it in place.
@@ -86,4 +121,25 @@ impl Target {
             .await?;
         Ok(Reply::flag(found.is_some()))
     }
+}
+
+/// Returns whether the compare-and-set loop may give a better reply than this definite error.
+fn is_worth_a_read(error: &Error) -> bool {
+    let statuses = [
+        Status::InvalidArgument,
+        Status::NotANumber,
+        Status::NotApplied,
+    ];
+    !error.is_indefinite()
+        && (statuses.contains(&error.status())
+            || may_spare_others(error)
+            || error.is_keyspace_changed())
+}
+
+fn lost(written: Written) -> Reply {
+    let id = written.op_id;
+    let text = format!(
+        "UNKNOWN the command was applied, but its result was lost. Its operation id is {id}"
+    );
+    Reply::Error(text.into())
 }

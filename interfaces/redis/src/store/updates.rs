@@ -1,9 +1,9 @@
 //! `Updates`: the compare-and-set loop, which reads a key, applies steps, and writes the result.
 //!
 //! Steps that wait for the same key share the next read and write, so the connections of one node
-//! never compete with each other.
+//! never compete with each other. `Updates` also limits the typed edits of each hash in flight.
 
-use std::collections::BTreeMap;
+use std::collections::btree_map::{BTreeMap, Entry};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -26,9 +26,31 @@ const RETRY_FOR: Duration = Duration::from_secs(5);
 /// The name of a keyspace, and a key.
 type Place = (String, Bytes);
 
-/// Has a queue for each key that a task is updating.
+/// Maximum number of typed edits of one hash in flight. The proposer rewrites the hash for each, so
+/// it is cheaper if further ones share a compare-and-set.
+const MAX_EDITS: usize = 16;
+
 #[derive(Default)]
-pub(crate) struct Updates(Mutex<BTreeMap<Place, Vec<Waiter>>>);
+pub(crate) struct Updates {
+    /// A queue for each key that a task is updating.
+    queues: Mutex<BTreeMap<Place, Vec<Waiter>>>,
+    /// The number of typed edits in flight.
+    edits: Mutex<BTreeMap<Place, usize>>,
+}
+
+/// Counts a typed edit until it is dropped.
+pub(super) struct EditSlot<'a>(&'a Updates, Place);
+
+impl Drop for EditSlot<'_> {
+    fn drop(&mut self) {
+        if let Entry::Occupied(mut count) = lock(&self.0.edits).entry(std::mem::take(&mut self.1)) {
+            *count.get_mut() -= 1;
+            if *count.get() == 0 {
+                count.remove();
+            }
+        }
+    }
+}
 
 struct Waiter {
     steps: Vec<Step>,
@@ -37,6 +59,16 @@ struct Waiter {
 }
 
 impl Updates {
+    /// Returns `None` if the hash has too many typed edits in flight.
+    pub(super) fn begin_edit(&self, key: &Bytes, target: &Target) -> Option<EditSlot<'_>> {
+        let (place, mut edits) = (place_of(key, target), lock(&self.edits));
+        let count = edits.entry(place.clone()).or_default();
+        (*count < MAX_EDITS).then(|| {
+            *count += 1;
+            EditSlot(self, place)
+        })
+    }
+
     pub(super) async fn apply(
         self: &Arc<Self>,
         key: &Bytes,
@@ -53,17 +85,12 @@ impl Updates {
         if target.is_pinned || target.write_level == Some(Consistency::Session) {
             return update_alone(key, &waiter).await;
         }
-        // A slice would pin its request for as long as the key is busy.
-        let place = (
-            target.client.keyspace().to_owned(),
-            Bytes::copy_from_slice(key),
-        );
         let begin = |place: &Place| {
             tokio::spawn(boxed(self.clone().drain(place.clone())));
             Vec::new()
         };
-        lock(&self.0)
-            .entry(place)
+        lock(&self.queues)
+            .entry(place_of(key, target))
             .or_insert_with_key(begin)
             .push(waiter);
         answered.await.expect("the task ends only with its runtime")
@@ -72,7 +99,7 @@ impl Updates {
     /// Takes those who wait, or else removes the queue. Later arrivals wait for the next round,
     /// because its read must begin after their commands did.
     fn take(&self, place: &Place) -> Option<Vec<Waiter>> {
-        let mut queues = lock(&self.0);
+        let mut queues = lock(&self.queues);
         let waiters = std::mem::take(queues.get_mut(place)?);
         if waiters.is_empty() {
             queues.remove(place);
@@ -105,6 +132,14 @@ impl Updates {
             }
         }
     }
+}
+
+fn place_of(key: &Bytes, target: &Target) -> Place {
+    // A slice would pin its request for as long as the key is busy.
+    (
+        target.client.keyspace().to_owned(),
+        Bytes::copy_from_slice(key),
+    )
 }
 
 /// Returns whether some of the steps that shared a refused write may succeed alone.

@@ -8,8 +8,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use dunlin_client::{Batched, Client, Error, GetStream, Started, Write, boxed, join_all};
-use dunlin_front::Boxed;
+use dunlin_client::{Client, Error, InOrder, Write, boxed, join_all};
 use dunlin_protocol::message::Batch;
 use twox_hash::XxHash3_64;
 
@@ -32,6 +31,8 @@ pub(crate) struct Wave {
     /// The group of each step that has not been answered.
     order: VecDeque<usize>,
     has_writes: bool,
+    /// The snapshots of the groups that are not read yet.
+    reads: Option<Box<InOrder<Result<Snapshot, Error>>>>,
     /// The memory of the latest reply.
     lease: Lease,
 }
@@ -52,7 +53,7 @@ enum Steps {
 
 enum Progress {
     Idle,
-    Unread(Box<GetStream>),
+    Unread,
     Read(Snapshot),
     Written(Replies),
     Failed(Reply),
@@ -129,7 +130,10 @@ impl Wave {
                 _ => work.push(boxed(group.run(target, updates))),
             }
         }
-        work.extend((!reads.is_empty()).then(|| boxed(read_batch(reads, target))));
+        if !reads.is_empty() {
+            let snapshots = self.reads.insert(Box::new(InOrder::new(SINGLE_READS)));
+            work.push(boxed(read_batch(reads, snapshots, target)));
+        }
         work.extend((!puts.is_empty()).then(|| boxed(write_batch(puts, target, updates))));
         join_all(work).await;
     }
@@ -141,14 +145,11 @@ impl Wave {
             self.clear();
             return None;
         };
-        if let Progress::Unread(_) = self.groups[index].progress {
-            let unread = self.groups[index..]
-                .iter_mut()
-                .filter_map(|it| it.read_singly(target));
-            let reads = unread.take(SINGLE_READS).collect();
-            join_all(reads).await;
-        }
         let group = &mut self.groups[index];
+        if let (Progress::Unread, Some(reads)) = (&group.progress, &mut self.reads) {
+            let read = reads.next().await.expect("each group has a snapshot");
+            group.progress = read.map_or_else(failed, Progress::Read);
+        }
         let steps = &group.steps.as_slice()[group.answered..];
         group.answered += 1;
         Some(match &mut group.progress {
@@ -168,7 +169,7 @@ impl Wave {
                 replies.all.pop_front().expect("each step has a reply")
             }
             Progress::Failed(error) => error.clone(),
-            Progress::Idle | Progress::Unread(_) => unreachable!("the wave has run"),
+            Progress::Idle | Progress::Unread => unreachable!("the wave has run"),
         })
     }
 
@@ -181,7 +182,7 @@ impl Wave {
         self.groups.clear();
         self.hashes.clear();
         self.order.clear();
-        self.has_writes = false;
+        (self.has_writes, self.reads) = (false, None);
     }
 }
 
@@ -207,20 +208,6 @@ impl Group {
         } else {
             let written = write(&self.key, self.kind, self.steps.as_slice(), target, updates).await;
             self.conclude(written, target, updates).await;
-        }
-    }
-
-    fn read_singly<'a>(&'a mut self, target: &'a Target) -> Option<Boxed<'a, ()>> {
-        match std::mem::replace(&mut self.progress, Progress::Idle) {
-            Progress::Unread(get) => Some(boxed(async move {
-                self.progress = Snapshot::read(get, target)
-                    .await
-                    .map_or_else(failed, Progress::Read);
-            })),
-            other => {
-                self.progress = other;
-                None
-            }
         }
     }
 
@@ -255,7 +242,7 @@ async fn write(
         return target.settle(write.await).await.map(|_| replies);
     }
     if let [Step::Op(op)] = steps
-        && let Some(reply) = boxed(target.apply_directly(key, op)).await?
+        && let Some(reply) = boxed(target.apply_directly(key, op, updates)).await?
     {
         return Ok(Replies {
             all: [reply].into(),
@@ -300,19 +287,20 @@ async fn overwrite(
     ))
 }
 
-async fn read_batch(groups: Vec<&mut Group>, target: &Target) {
+async fn read_batch(
+    groups: Vec<&mut Group>,
+    snapshots: &mut InOrder<Result<Snapshot, Error>>,
+    target: &Target,
+) {
     let keys = Vec::from_iter(groups.iter().map(|it| it.key.clone()));
-    let results = target
-        .client
-        .read_batch(&keys, target.read_level, None)
-        .await;
-    for (group, result) in groups.into_iter().zip(results) {
-        group.progress = match result {
-            Batched::Single(get) => Progress::Unread(get),
-            Batched::Done(found) => found
-                .and_then(|it| Snapshot::of(it, target))
-                .map_or_else(failed, Progress::Read),
+    let results = target.client.read_batch(&keys, target.read_level, None);
+    for (group, result) in groups.into_iter().zip(results.await) {
+        group.progress = Progress::Unread;
+        let send = |get| {
+            let target = target.clone();
+            boxed(async move { boxed(Snapshot::read(get, &target)).await })
         };
+        snapshots.push(result, |found| Snapshot::of(found?, target), send);
     }
 }
 
@@ -331,17 +319,17 @@ async fn write_batch(groups: Vec<&mut Group>, target: &Target, updates: &Arc<Upd
         }
     }
     let mut exceptions = Vec::new();
-    for (started, (group, replies)) in Client::start_batch(writes).await.into_iter().zip(waiting) {
-        if let Started::Settled(Batched::Done(Ok(_))) = started {
+    let mut results = InOrder::new(Batch::MAX_KEYS);
+    for write in Client::start_batch(writes).await {
+        results.push_started(write, |it| it, |it| (*it).into_future());
+    }
+    for (group, replies) in waiting {
+        let ended = results.next().await.expect("each write has a result");
+        if ended.is_ok() {
             group.progress = Progress::Written(replies);
             continue;
         }
         exceptions.push(boxed(async move {
-            let ended = match started {
-                Started::Settled(Batched::Done(ended)) => ended,
-                Started::Settled(Batched::Single(write)) => (*write).await,
-                Started::Resumed(retry) => retry.await,
-            };
             let written = target.settle(ended).await.map(|_| replies);
             group.conclude(written, target, updates).await;
         }));

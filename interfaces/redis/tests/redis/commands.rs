@@ -200,17 +200,18 @@ fn a_watch_notices_every_change() {
 #[test]
 fn connections_share_the_writes_of_a_hot_key() {
     simulate(3, async |net, client| {
-        let (services, before) = (
-            [(); 2].map(|()| Service::new(Config::default())),
-            client.attempts_sent(),
-        );
-        let callers = net.spawn_each(60, |number| {
-            let mut redis = services[number % 2].connect(&client);
-            async move { redis.pipeline("HINCRBY k n 1").await }
-        });
-        let sums = BTreeSet::from_iter(callers.results().await.into_iter().flatten().flatten());
-        assert_eq!(sums, (1..=60).map(|it| format!(":{it}")).collect());
-        assert!(client.attempts_sent() - before < 20);
+        let services = [(); 2].map(|()| Service::new(Config::default()));
+        // Each front end sends 16 typed edits on their own.
+        for (command, kind, typed) in [("HINCRBYFLOAT j n 1", "", 0), ("HINCRBY k n 1", ":", 32)] {
+            let before = client.attempts_sent();
+            let callers = net.spawn_each(60, |number| {
+                let mut redis = services[number % 2].connect(&client);
+                async move { redis.pipeline(command).await }
+            });
+            let sums = BTreeSet::from_iter(callers.results().await.into_iter().flatten().flatten());
+            assert_eq!(sums, (1..=60).map(|it| format!("{kind}{it}")).collect());
+            assert!(client.attempts_sent() - before < typed + 20);
+        }
         Ok(())
     });
 }

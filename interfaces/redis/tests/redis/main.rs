@@ -2,6 +2,7 @@
 
 mod commands;
 mod faults;
+mod hashes;
 mod limits;
 mod listener;
 mod order;

@@ -4,13 +4,13 @@ use std::time::Duration;
 
 use dunlin_protocol::Consistency;
 use dunlin_protocol::message::{ClientRequest, ScanRequest};
-use dunlin_protocol::{Action, Edit, Level, Mutation, Operation, Status, Topology};
+use dunlin_protocol::{Action, Command, Edit, Level, Mutation, Operation, Status, Topology};
 
 /// By what the requests of clients are told apart.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct RequestKind {
-    /// What is asked for: `get`, `put`, `delete`, `cas`, `incr`, `append`, `expire`, `outcome` or
-    /// `scan`, or for the chunks of large values `get_chunk` or `put_chunk`.
+    /// What is asked for: `get`, `put`, `delete`, `cas`, `incr`, `append`, `expire`, `hash`,
+    /// `outcome` or `scan`, or for the chunks of large values `get_chunk` or `put_chunk`.
     pub operation: &'static str,
     /// The consistency level.
     pub level: Level,
@@ -104,6 +104,7 @@ impl RequestKind {
                 mutation,
             } => match mutation {
                 Mutation::Edit { edit, .. } => match edit {
+                    _ if Command::is_marked(&operation.action) => "hash",
                     Edit::Increment { .. } => "incr",
                     Edit::Append { .. } => "append",
                     Edit::Keep => "expire",

@@ -11,6 +11,7 @@ use dunlin_protocol::{
 
 use crate::config::Context;
 use crate::effect::{Effect, Ending};
+use crate::explore::Rule;
 use crate::proposer::Proposer;
 
 use super::{Asked, Attempt, Focus, Machine, Status, Work, World};
@@ -148,11 +149,19 @@ impl World {
         attempt % 5 == 1 && matches!(asked, Asked::Write { .. })
     }
 
+    /// The schedules without fast rounds stand for older cluster versions.
+    fn keeps_results(&self) -> bool {
+        self.has_fast_rounds
+    }
+
     fn create_proposer(&mut self, node: usize) -> usize {
         let quorums = Quorums::majority(self.network.replicas());
         let mut proposer = Proposer::new(self.config, quorums, self.random.next());
         proposer.set_nearest(self.random.below(self.network.replicas()));
         proposer.break_rule(self.broken);
+        if self.keeps_results() && self.broken != Some(Rule::Results) {
+            proposer.keep_results();
+        }
         let work = Some(Work::Serial(Box::new(proposer)));
         self.machines.push(Machine { node, work });
         let machine = self.machines.len() - 1;
@@ -178,6 +187,7 @@ impl World {
                 clock: &mut self.nodes[node].clock,
             },
         );
+        self.counts.delayed += u64::from(proposer.delays_write());
         self.counts.held += proposer.held().saturating_sub(held) as u64;
         let mut endings = Vec::new();
         while let Some(effect) = proposer.poll_effect() {
@@ -338,7 +348,21 @@ impl World {
                     u64::from(!record.head.stamp.is_zero() && record.head.op_id.is_zero());
                 assert!(record.content.is_some(), "a read has its content");
             }
-            Ending::Applied { version, .. } | Ending::OutcomeApplied { version } => {
+            Ending::Applied {
+                version, number, ..
+            }
+            | Ending::OutcomeApplied { version, number } => {
+                let is_increment = self.operations.iter().any(|it| {
+                    it.op_id == op_id
+                        && matches!(
+                            it.asked,
+                            Asked::Write {
+                                mutation: Mutation::Edit { .. },
+                                ..
+                            }
+                        )
+                });
+                self.contradicts |= is_increment && self.keeps_results() && number.is_none();
                 self.clients[client].version = *version;
                 self.counts.successors += u64::from(version.is_successor());
                 self.counts.queried_applied +=

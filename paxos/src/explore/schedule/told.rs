@@ -98,7 +98,14 @@ impl World {
             Some(Condition::Version(version)) => Expected::Version(self.value(*version)),
             Some(other) => panic!("these clients have no condition such as {other:?}"),
         };
-        let mut known = None;
+        let mut known = self.operations.iter().find_map(|it| match it.status {
+            Status::Answered(Ending::OutcomeApplied { number, .. })
+                if it.op_id == operation.op_id =>
+            {
+                number
+            }
+            _ => None,
+        });
         match &operation.status {
             Status::Answered(Ending::ConditionFailed { found, .. }) => {
                 return Some(Step::Failed {
@@ -111,7 +118,7 @@ impl World {
                     by: added_by(mutation),
                 });
             }
-            Status::Answered(Ending::Applied { number, .. }) => known = *number,
+            Status::Answered(Ending::Applied { number, .. }) => known = number.or(known),
             Status::Void => return None,
             _ => {}
         }

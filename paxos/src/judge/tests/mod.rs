@@ -555,18 +555,20 @@ fn outcomes() {
         UNSTABLE,
         settle(Ending::NotApplied, false),
     );
+    let number = None;
+    let applied = |version| Ending::OutcomeApplied { version, number };
     check(
         &Action::Outcome,
         &remembers(OP, version),
         STABLE,
-        settle(Ending::OutcomeApplied { version }, true),
+        settle(applied(version), true),
     );
     let version = at(310);
     check(
         &Action::Outcome,
         &made_by_op("v"),
         UNSTABLE,
-        settle(Ending::OutcomeApplied { version }, false),
+        settle(applied(version), false),
     );
     check(
         &Action::Outcome,

@@ -23,6 +23,10 @@ struct Contest {
     /// The client of each operation, and the time of its arrival.
     operations: Vec<(usize, Tick)>,
     is_retrying: bool,
+    /// The clients from this one on write without a condition.
+    first_blind: usize,
+    /// How much longer the first client, and each other one, takes for its next write.
+    delay: [Duration; 2],
     /// How long the answers of the even and of the odd clients may be held back.
     slack: [Duration; 2],
     wins: Vec<usize>,
@@ -45,6 +49,8 @@ impl Contest {
             planned: 0,
             operations: Vec::new(),
             is_retrying: true,
+            first_blind: usize::MAX,
+            delay: [Duration::ZERO; 2],
             slack: [180 * MS; 2],
             wins: vec![0; clients],
             rounds: 0,
@@ -62,7 +68,7 @@ impl Contest {
     }
 
     fn send(&mut self, client: usize, version: Stamp) {
-        let after = MS / 10 * (1 + client as u32 % 16);
+        let after = MS / 10 * (1 + client as u32 % 16) + self.delay[client.min(1)];
         self.plan(after, Event::Arrives(client, version));
     }
 
@@ -95,7 +101,8 @@ impl Contest {
         let Action::Write { mutation, .. } = put() else {
             unreachable!("it writes");
         };
-        let (number, conditions) = (self.operations.len(), vec![Condition::Version(version)]);
+        let condition = (client < self.first_blind).then_some(Condition::Version(version));
+        let (number, conditions) = (self.operations.len(), Vec::from_iter(condition));
         self.operations.push((client, self.script.now.tick));
         let attempt = Attempt {
             action: Action::Write {
@@ -176,6 +183,34 @@ fn a_line_that_is_too_long_holds_nobody_for_long_and_starves_nobody() {
         contest.rounds
     );
     assert!(wins.iter().all(|it| *it >= all / 200), "{wins:?}");
+}
+
+#[test]
+fn compare_and_sets_and_blind_writes_do_not_starve_each_other() {
+    for (clients, first_blind) in [(2, 1), (33, 1), (33, 32), (8, 4)] {
+        let mut contest = Contest::new(clients);
+        contest.first_blind = first_blind;
+        contest.run(2000 * MS);
+        let (compared, blind) = contest.wins.split_at(first_blind);
+        let is_served = |it: &usize| *it > 300 / first_blind;
+        assert!(compared.iter().all(is_served), "{:?}", contest.wins);
+        assert!(blind.iter().all(|it| *it > 300), "{:?}", contest.wins);
+    }
+}
+
+#[test]
+fn a_slow_client_wins_beside_blind_writes_and_a_hopeless_one_costs_little() {
+    for (delay, least) in [
+        ([12, 0], [4, 2000]),
+        ([20, 10], [1, 300]),
+        ([60, 0], [0, 2000]),
+    ] {
+        let mut contest = Contest::new(9);
+        (contest.first_blind, contest.delay) = (1, delay.map(|it| it * MS));
+        contest.run(5000 * MS);
+        let wins = &contest.wins;
+        assert!(wins[0] >= least[0] && wins[1] > least[1], "{wins:?}");
+    }
 }
 
 #[test]

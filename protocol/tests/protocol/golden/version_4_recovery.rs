@@ -1,9 +1,10 @@
 //! The bytes of the messages that wire version 4 adds.
 
+use dunlin_protocol::hash::HashEdit;
 use dunlin_protocol::message::{
     ClientReply, ClientRequest, Notice, PeerRequest, RecoveryStatus, RepairRequest, ReplyBody, Unit,
 };
-use dunlin_protocol::{Epoch, Key, KeyspaceId, Millis, NodeId, PartitionId};
+use dunlin_protocol::{Command, Epoch, Key, KeyspaceId, Millis, NodeId, PartitionId};
 
 use super::check;
 
@@ -33,6 +34,32 @@ fn the_messages_about_load_are_what_they_were() {
         PeerRequest::write,
         PeerRequest::read,
     );
+}
+
+#[test]
+fn typed_commands_are_what_they_were() {
+    let pair = ["f", "v"].map(Into::into);
+    let edits = [
+        HashEdit::Set(vec![pair.clone()]),
+        HashEdit::SetIfAbsent(pair),
+        HashEdit::Delete(vec!["f".into()]),
+        HashEdit::Increment("f".into(), -1),
+    ];
+    let golden: [&[u8]; 4] = [
+        b"\xa3Set\x91\x92\xc4\x01f\xc4\x01v",
+        b"\xabSetIfAbsent\x92\xc4\x01f\xc4\x01v",
+        b"\xa6Delete\x91\xc4\x01f",
+        b"\xa9Increment\x92\xc4\x01f\xff",
+    ];
+    for (command, golden) in edits.map(Command::Hash).into_iter().zip(golden) {
+        let (conditions, edit) = command.clone().encode().expect("small");
+        assert_eq!(
+            edit.appended().expect("an append")[..],
+            [b"\x81\xa4Hash\x81", golden].concat()
+        );
+        assert_eq!(Command::decode(&conditions, &edit), command);
+        assert_eq!(Command::decode(&[], &edit), Command::Bytes(edit));
+    }
 }
 
 #[test]

@@ -148,8 +148,13 @@ pub(super) fn of_serial(ending: SerialEnding, operation: &Operation, in_doubt: b
             );
             Outcome::because(Status::ValueTooLarge, message)
         }
-        SerialEnding::OutcomeApplied { version } => Outcome {
+        SerialEnding::WrongType => Outcome::because(
+            Status::InvalidArgument,
+            "the value has another type than this change needs. Change a hash with the hash commands of Redis, or replace or delete it",
+        ),
+        SerialEnding::OutcomeApplied { version, number } => Outcome {
             version,
+            number,
             ..Outcome::of(Status::Ok)
         },
         SerialEnding::Unknown => Outcome::of(Status::OutcomeUnknown),

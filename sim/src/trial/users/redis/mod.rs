@@ -254,5 +254,7 @@ fn pick_command(random: &mut Random) -> Command {
         (1, Command::GetDelete),
         (1, Command::HashGet),
         (3, Command::HashIncrement(number)),
+        (1, Command::HashSet(number)),
+        (1, Command::HashDelete),
     ])
 }

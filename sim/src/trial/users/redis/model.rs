@@ -23,6 +23,8 @@ pub(super) enum Command {
     GetDelete,
     HashGet,
     HashIncrement(i64),
+    HashSet(i64),
+    HashDelete,
     /// A transaction that sets the key, after `WATCH` and a `GET` that saw this value.
     Swap(Value, i64),
 }
@@ -40,6 +42,8 @@ impl Command {
             Self::GetDelete => format!("GETDEL {key}"),
             Self::HashGet => format!("HGET {key} n"),
             Self::HashIncrement(by) => format!("HINCRBY {key} n {by}"),
+            Self::HashSet(new) => format!("HSET {key} n {new}"),
+            Self::HashDelete => format!("HDEL {key} n"),
             Self::Swap(_, new) => format!("MULTI\nSET {key} 0\nINCRBY {key} {new}\nEXEC"),
         }
     }
@@ -61,9 +65,12 @@ impl Command {
             (Self::HashIncrement(by), Missing | Hash(_)) => {
                 (Hash(number + by), format!(":{}", number + by))
             }
-            (Self::HashGet | Self::HashIncrement(_), _) | (_, Hash(_)) => {
-                (old, WRONG_TYPE.to_owned())
-            }
+            (Self::HashSet(new), Missing) => (Hash(new), ":1".to_owned()),
+            (Self::HashSet(new), Hash(_)) => (Hash(new), ":0".to_owned()),
+            (Self::HashDelete, Missing) => (old, ":0".to_owned()),
+            (Self::HashDelete, Hash(_)) => (Missing, ":1".to_owned()),
+            (Self::HashGet | Self::HashIncrement(_) | Self::HashSet(_) | Self::HashDelete, _)
+            | (_, Hash(_)) => (old, WRONG_TYPE.to_owned()),
             (Self::Get, _) => (old, shown),
             (Self::GetSet(new), _) => (Number(new), shown),
             (Self::GetDelete, _) => (Missing, shown),
@@ -74,6 +81,12 @@ impl Command {
     /// Returns the operation that a reply stands for, or `None` if it promises no effect.
     pub(super) fn answered(self, reply: &str) -> Option<Operation> {
         let answer = match reply.split(' ').next() {
+            // No state explains this reply: a hash edit that is known as applied has its result.
+            Some("-UNKNOWN")
+                if reply.contains("was lost") && !matches!(self, Self::Increment(_)) =>
+            {
+                Some(reply)
+            }
             Some("-UNKNOWN") => None,
             Some(WRONG_TYPE) => Some(WRONG_TYPE),
             // A transaction also aborts if its key has got the same value again.

@@ -63,6 +63,9 @@ impl Coordinator {
         if cx.has_version(Version::FAST_ROUND) {
             serial.proposer.allow_notifications();
         }
+        if cx.has_version(Version::COMMANDS) {
+            serial.proposer.keep_results();
+        }
         if serial.proposer.needs_ballot(cx.now.wall)
             && let Some((local, round_trip)) = self.acceptors.plan(&serial.requests, cx)
         {
