@@ -1,6 +1,7 @@
 """Describes the public interface of the Python package, and compares it with a snapshot.
 
-To freeze a release: `python checks/compat/python_api.py > checks/compat/snapshots/python-RELEASE.jsonl`.
+To freeze a release:
+`python checks/compat/python_api.py > checks/compat/snapshots/python-RELEASE.jsonl`.
 `python/tests/test_compatibility.py` checks the package against every such file.
 """
 

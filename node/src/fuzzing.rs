@@ -1,5 +1,5 @@
-//! Targets for `checks/fuzz/`: the decoders of what comes from peers, clients and operators. Each takes
-//! any bytes, and panics only if a decoder breaks its promise.
+//! Targets for `checks/fuzz/`: the decoders of what comes from peers, clients and operators. Each
+//! takes any bytes, and panics only if a decoder breaks its promise.
 
 use std::fmt::Debug;
 use std::sync::Arc;

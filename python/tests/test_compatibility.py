@@ -10,7 +10,8 @@ API = runpy.run_path(str(ROOT / "checks/compat/python_api.py"))
 
 
 def test_the_interface_has_only_grown() -> None:
-    snapshots, present = list(ROOT.glob("checks/compat/snapshots/python-*.jsonl")), API["describe"]()
+    snapshots = list(ROOT.glob("checks/compat/snapshots/python-*.jsonl"))
+    present = API["describe"]()
     assert snapshots
     for snapshot in snapshots:
         released = dict(map(json.loads, snapshot.read_text().splitlines()))

@@ -337,6 +337,7 @@ mod tests {
         #![proptest_config(ProptestConfig { cases: 200, ..ProptestConfig::default() })]
 
         #[test]
+        #[ignore = "long"]
         fn mutated_engines(bytes in prop::collection::vec(any::<u8>(), 0..72)) {
             engine(&bytes);
         }

@@ -5,10 +5,17 @@ use std::thread;
 
 use dunlin_sim::trial::simulate;
 
+/// Avoids `CARGO_BIN_EXE_dunlin-hunt`: the shell of `.cargo/rustc` drops variables with a hyphen.
+fn command() -> std::process::Command {
+    let test = std::env::current_exe().expect("this test");
+    dunlin_tidy::command(test.with_file_name("../dunlin-hunt"))
+}
+
 /// Seeds with different scenarios.
 const SEEDS: [u64; 4] = [0, 2, 6, 16];
 
 #[test]
+#[ignore = "long"]
 fn seeds_pass() {
     for seed in SEEDS {
         let verdict = simulate(seed, false);
@@ -18,6 +25,7 @@ fn seeds_pass() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_seed_always_gives_the_same_run() {
     // Both runs use threads of their own at the same time, which must not influence them.
     let runs = [(); 2].map(|()| thread::spawn(|| simulate(7, false)));
@@ -28,7 +36,7 @@ fn a_seed_always_gives_the_same_run() {
     );
     assert_ne!(first.trace_hash, simulate(8, false).trace_hash);
 
-    let output = dunlin_tidy::command(env!("CARGO_BIN_EXE_dunlin-hunt"))
+    let output = command()
         .args(["--seed", "7", "--json"])
         .output()
         .expect("runs");
@@ -39,9 +47,10 @@ fn a_seed_always_gives_the_same_run() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_canary_is_caught_by_name_and_its_trial_passes_without_it() {
     let hunt = |arguments: &[&str]| {
-        let mut command = dunlin_tidy::command(env!("CARGO_BIN_EXE_dunlin-hunt"));
+        let mut command = command();
         let output = command
             .args(["--days", "0.001", "--grace", "75"])
             .args(arguments)
@@ -70,8 +79,9 @@ fn a_canary_is_caught_by_name_and_its_trial_passes_without_it() {
 }
 
 #[test]
+#[ignore = "long"]
 fn pairs_that_have_never_met_fail_the_hunt() {
-    let mut command = dunlin_tidy::command(env!("CARGO_BIN_EXE_dunlin-hunt"));
+    let mut command = command();
     command.args([
         "--pairs",
         "--json",
@@ -98,12 +108,13 @@ fn pairs_that_have_never_met_fail_the_hunt() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_small_scale_run_loses_nothing_and_writes_its_tables() {
     let page = concat!(env!("CARGO_TARGET_TMPDIR"), "/scale-page");
     let run = |text: &str| {
         std::fs::write(page, text).expect("writable");
         let sizes = "--scale --nodes 9 --partition-bits 6 --keys 200 --seconds 1 --json --write";
-        let mut command = dunlin_tidy::command(env!("CARGO_BIN_EXE_dunlin-hunt"));
+        let mut command = command();
         command
             .args(sizes.split(' '))
             .arg(page)
@@ -146,10 +157,7 @@ fn wrong_arguments_are_refused() {
         &["--regions", "--days", "1"],
         &["--latencies", "docs", "--regions"],
     ] {
-        let output = dunlin_tidy::command(env!("CARGO_BIN_EXE_dunlin-hunt"))
-            .args(arguments)
-            .output()
-            .expect("runs");
+        let output = command().args(arguments).output().expect("runs");
         assert_eq!(output.status.code(), Some(2), "{arguments:?}: {output:?}");
         assert!(!output.stderr.is_empty());
     }

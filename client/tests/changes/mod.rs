@@ -12,6 +12,7 @@ use crate::outcome;
 
 /// The first node has the change, and may still make it.
 #[tokio::test]
+#[ignore = "long"]
 async fn a_change_without_an_answer_is_in_doubt() {
     for is_refused_later in [false, true] {
         let is_taken = AtomicBool::new(false);

@@ -277,6 +277,7 @@ async fn a_failed_upload_is_certain_unless_its_id_was_used_before() {
 
 /// The nodes acknowledge what they receive, but answer nothing.
 #[tokio::test]
+#[ignore = "long"]
 async fn a_silent_cluster_does_not_hold_an_upload_for_ever() {
     let store = Arc::new(Store::default());
     let cluster = store.start(3, |_, operation| {

@@ -112,6 +112,7 @@ fn a_number_is_spread_over_regions_before_zones() {
 }
 
 #[test]
+#[ignore = "long"]
 fn regions_are_balanced_and_a_new_member_moves_little() {
     for (regions, factor) in [
         ("aaabbbccc", 3),

@@ -26,3 +26,11 @@ macro_rules! warn { ($($event:tt)+) => { log!(WARN, $($event)+) }; }
 macro_rules! info { ($($event:tt)+) => { log!(INFO, $($event)+) }; }
 macro_rules! debug { ($($event:tt)+) => { log!(DEBUG, $($event)+) }; }
 macro_rules! trace { ($($event:tt)+) => { log!(TRACE, $($event)+) }; }
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn targets_have_the_name_of_the_public_crate() {
+        assert_eq!(&super::target(module_path!()), b"dunlin_node::log::tests");
+    }
+}

@@ -2,7 +2,7 @@
 //!
 //! Beside each node, it renews the node's certificate and lets invited machines join. For all of
 //! them, it runs the front ends and `/metrics`. It never parses arguments, sets up the log or
-//! handles signals: the binary around it does.
+//! handles signals: its caller does.
 
 mod cache;
 mod check;

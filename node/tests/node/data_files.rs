@@ -11,6 +11,7 @@ use rustix::process::{Signal, kill_process};
 use crate::program::{Home, bytes, pid};
 
 #[test]
+#[ignore = "long"]
 fn a_copy_made_while_the_node_ran_is_refused() {
     let home = Home::new();
     let dev = home.dev(3);
@@ -101,6 +102,7 @@ impl Home {
 }
 
 #[test]
+#[ignore = "long"]
 fn damaged_partition_heals_from_the_other_nodes() {
     let home = Home::new();
     home.damage(&[1]);
@@ -118,6 +120,7 @@ fn damaged_partition_heals_from_the_other_nodes() {
 /// The log was closed in order. So if it is cut off, that is damage and not a torn write of a
 /// crash.
 #[test]
+#[ignore = "long"]
 fn node_with_a_short_segment_heals() {
     let home = Home::new();
     home.damage(&[]);
@@ -131,6 +134,7 @@ fn node_with_a_short_segment_heals() {
 
 /// Nobody could give the nodes what they forget.
 #[test]
+#[ignore = "long"]
 fn partition_that_is_damaged_on_two_nodes_stays_suspect() {
     let home = Home::new();
     home.damage(&[1, 2]);
@@ -159,6 +163,7 @@ fn partition_that_is_damaged_on_two_nodes_stays_suspect() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_running_nodes_data_is_checked() {
     let home = Home::new();
     let dev = home.dev(3);

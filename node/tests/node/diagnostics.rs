@@ -46,6 +46,7 @@ fn warnings(home: &Home, log: &str, part: &str) -> Vec<String> {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_hung_node_is_no_reason_to_check_its_address() {
     let home = Home::new();
     let dev = home.dev(3);
@@ -98,6 +99,7 @@ fn certify_for(home: &Home, seconds: u64) {
 }
 
 #[test]
+#[ignore = "long"]
 fn an_expired_certificate_is_named_and_logged_once() {
     let home = Home::new();
     let dev = home.dev(3);
@@ -149,6 +151,7 @@ fn an_expired_certificate_is_named_and_logged_once() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_misspelt_cluster_name_is_named_and_logged_once() {
     let home = Home::new();
     let dev = home.dev(3);

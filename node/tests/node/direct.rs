@@ -178,6 +178,7 @@ fn a_link_has_the_rights_of_its_door() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_stalled_node_is_passed_over_and_loses_its_link() {
     run(async {
         let (process, mut door) = Process::start().await;
@@ -314,6 +315,7 @@ fn an_overloaded_node_takes_no_more_than_its_memory_allows() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_node_with_a_backlog_keeps_its_link() {
     run(async {
         let (process, door) = Process::start().await;

@@ -59,6 +59,7 @@ fn a_full_disk_shows_until_there_is_space() {
 }
 
 #[test]
+#[ignore = "long"]
 fn the_first_cause_of_a_failed_storage_stays_visible() {
     run(async {
         let mut cluster = Cluster::new(1);

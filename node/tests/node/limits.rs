@@ -87,6 +87,7 @@ async fn until_asked(node: &mut Node, count: usize) {
 }
 
 #[test]
+#[ignore = "long"]
 fn frames_that_are_never_finished_take_bounded_memory_for_a_bounded_time() {
     run(async {
         let ca = ClusterCa::create().expect("made");
@@ -117,6 +118,7 @@ fn frames_that_are_never_finished_take_bounded_memory_for_a_bounded_time() {
 }
 
 #[test]
+#[ignore = "long"]
 fn replies_that_nobody_reads_take_bounded_memory_for_a_bounded_time() {
     run(async {
         let ca = ClusterCa::create().expect("made");

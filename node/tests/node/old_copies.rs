@@ -21,6 +21,7 @@ fn copy(disk: &MemoryDisk) -> Arc<MemoryDisk> {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_copy_of_an_earlier_life_is_refused_for_good() {
     run(async {
         let mut cluster = Cluster::new(3);
@@ -120,6 +121,7 @@ fn a_copy_does_not_run_beside_the_node() {
 /// Nodes 2 and 3 do not reach each other for a while. A copy of node 3's directory is started by
 /// mistake. Node 1 refuses it, and it stops. Then the network heals.
 #[test]
+#[ignore = "long"]
 fn a_copy_that_was_refused_does_not_end_the_running_node() {
     run(async {
         let mut cluster = Cluster::new(3);

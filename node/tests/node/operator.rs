@@ -36,6 +36,7 @@ fn check_private(path: &Path) {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_node_whose_directory_was_deleted_takes_no_writes() {
     let home = Home::new();
     let dev = home.dev(1);
@@ -49,6 +50,7 @@ fn a_node_whose_directory_was_deleted_takes_no_writes() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_restart_does_not_help_a_node_whose_directory_was_deleted() {
     let home = Home::new();
     let dev = home.dev(3);
@@ -226,6 +228,7 @@ fn the_three_hosts_of_the_documentation() {
 }
 
 #[test]
+#[ignore = "long"]
 fn the_default_context_is_that_of_the_last_cluster_that_still_runs() {
     let home = Home::new();
     let first = home.dev(1);

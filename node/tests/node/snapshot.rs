@@ -1,4 +1,5 @@
-//! Snapshots of what scripts and programs rely on, in `checks/compat/snapshots/`. They may only grow.
+//! Snapshots of what scripts and programs rely on, in `checks/compat/snapshots/`. They may only
+//! grow.
 
 use std::collections::BTreeSet;
 use std::fs;

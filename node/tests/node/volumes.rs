@@ -99,6 +99,7 @@ fn marker(home: &Home) -> Option<PathBuf> {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_marker_tells_a_missing_volume_from_a_deleted_directory() {
     let home = Home::new();
     let serve = |line, code| {

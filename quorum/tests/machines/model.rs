@@ -538,6 +538,7 @@ impl<'a> Model<'a> {
 }
 
 #[test]
+#[ignore = "long"]
 fn quorum_reads_never_go_back_and_show_what_was_acknowledged() {
     let mut counts = Counts::default();
     for seed in 0..3 * FULL_FROM {

@@ -38,7 +38,9 @@ impl Failure {
         let name = test
             .as_ref()
             .map_or_else(String::new, |name| format!(" {name}"));
-        let repeat = format!("DUNLIN_SEED={seed} cargo test{name}");
+        let ignored = std::env::args_os().any(|it| it == "--ignored" || it == "--include-ignored");
+        let options = if ignored { " -- --include-ignored" } else { "" };
+        let repeat = format!("DUNLIN_SEED={seed} cargo test{name}{options}");
         let mut timeline = story::tell(&found.world);
         let test = test.unwrap_or_else(|| "test".to_owned());
         timeline.title = format!("{test}, seed {seed}");

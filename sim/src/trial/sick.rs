@@ -18,6 +18,7 @@ fn cluster(nodes: usize) -> Cluster {
 }
 
 #[test]
+#[ignore = "long"]
 fn guards_count_a_sick_node_as_absent_and_a_rebalancing_ends_without_it() {
     for fault in [Fault::hung_disk, Fault::full_disk] {
         cluster(3).run(async move |net| {

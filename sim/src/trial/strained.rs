@@ -120,6 +120,7 @@ fn recover_reports_no_success_if_its_node_crashes_during_the_salvage() {
 }
 
 #[test]
+#[ignore = "long"]
 fn recover_salvages_again_after_a_restart() {
     for seconds in 1..8 {
         cluster(1, with_small_tables).run(async |net| {
@@ -161,6 +162,7 @@ fn a_node_that_is_lost_during_a_salvage_can_be_given_up() {
 }
 
 #[test]
+#[ignore = "long"]
 fn recover_ends_although_a_keeper_that_it_needs_proves_damaged() {
     for is_interrupted in [false, true] {
         let cluster = Cluster::new(5).replicas(3).steady().seeds(0..1);

@@ -111,12 +111,14 @@ fn explore(founders: usize, nodes: usize, empty: usize, version: Version) {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_lone_founder_does_not_split_its_cluster() {
     explore(1, 3, 1, Version::NEWEST);
     explore(1, 3, 2, Version(2));
 }
 
 #[test]
+#[ignore = "long"]
 fn any_number_of_founders_get_their_volumes_back() {
     for (nodes, empty) in [(3, 1), (3, 2), (3, 3), (4, 3)] {
         explore(3, nodes, empty, Version::NEWEST);

@@ -23,6 +23,7 @@ async fn scan_rate(client: &Client, scans: u32) -> Result<f64, Error> {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_background_scan_falls_to_the_floor_only_while_other_clients_are_late() {
     Cluster::new(3).seeds(0..1).run(async |net| {
         let (client, user) = (net.client().await?, net.client().await?);

@@ -94,6 +94,7 @@ async fn each_update_takes_effect_once(net: Net) -> Result {
 }
 
 #[test]
+#[ignore = "long"]
 fn updates_take_effect_once() {
     let cluster = Cluster::new(5).seeds(0..2).faults(Faults::random());
     cluster.run(each_update_takes_effect_once);
@@ -165,6 +166,7 @@ async fn call(net: &Net, client: &Client, user: &Session<String>, value: String)
 }
 
 #[test]
+#[ignore = "long"]
 fn settled_writes_are_as_they_were_told() {
     let cluster = Cluster::new(5).seeds(0..2).faults(Faults::random());
     cluster.run(async |net| {
@@ -220,6 +222,7 @@ async fn slow_requests(net: &Net, client: Client) -> Result<usize> {
 }
 
 #[test]
+#[ignore = "long"]
 fn few_requests_wait_for_a_node_that_is_gone() {
     for hangs in [false, true] {
         Cluster::new(3).seeds(0..2).run(async move |net| {
@@ -262,6 +265,7 @@ fn a_timeout_that_is_too_short_does_not_blame_the_network() {
 }
 
 #[test]
+#[ignore = "long"]
 fn rare_requests_for_the_topology_get_past_lost_nodes() {
     let cluster = Cluster::new(6).regions(["eu-west-1", "us-east-1"]);
     cluster.seeds(0..2).run(async |net| {

@@ -8,6 +8,7 @@ use dunlin_sim::{Cluster, Fault, Faults, Net, Result};
 const SECOND: Duration = Duration::from_secs(1);
 
 #[test]
+#[ignore = "long"]
 fn a_test_runs_with_faults() {
     let cluster = Cluster::new(5).seeds(0..4).faults(Faults::random());
     cluster.run(async |net| {
@@ -34,6 +35,7 @@ fn a_test_runs_with_faults() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_failure_names_its_seed_and_the_faults_that_it_needs() {
     let second = Fault::crash(2).at(SECOND).lasting(19 * SECOND);
     let faults = Faults::schedule([
@@ -116,6 +118,7 @@ fn a_test_that_waits_for_ever_fails() {
 }
 
 #[test]
+#[ignore = "long"]
 fn an_acknowledged_write_survives_a_crash_of_all_nodes() {
     Cluster::new(3).seeds(0..10).run(async |net| {
         let client = net.client().await?;
@@ -155,6 +158,7 @@ fn regions_are_as_far_apart_as_in_reality() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_paused_node_resumes_where_it_was() {
     Cluster::new(3).seeds(0..3).run(async |net| {
         let client = net.client().await?;
@@ -164,6 +168,8 @@ fn a_paused_node_resumes_where_it_was() {
             net.sleep(10 * SECOND).await;
             net.resume(node);
             net.healed().await;
+            let read = client.get("key").consistency(Level::All).text().await?;
+            assert_eq!(read, Some(node.to_string()));
             client.put("key", "again").await?;
         }
         Ok(())
@@ -212,6 +218,7 @@ mod beside_turmoil {
     }
 
     #[test]
+    #[ignore = "long"]
     fn a_fault_ends_although_the_client_that_caused_it_has() -> turmoil::Result {
         let mut sim = builder().build();
         let net = Cluster::new(3).install(&mut sim);

@@ -66,6 +66,7 @@ fn a_wrong_guess_costs_no_more_than_a_prepare() {
 }
 
 #[test]
+#[ignore = "long"]
 fn only_the_first_write_waits_for_a_slow_or_dead_replica() {
     let slow = Fault::slow_disk(3, SECOND / 5);
     for fault in [slow, Fault::pause(3), Fault::crash(3)] {

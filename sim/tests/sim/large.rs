@@ -261,6 +261,7 @@ async fn call(net: &Net, client: &Client, user: &Session<String>, name: String) 
 }
 
 #[test]
+#[ignore = "long"]
 fn large_values_are_linearizable_under_faults() {
     let cluster = Cluster::new(5).seeds(0..2).faults(Faults::random());
     cluster.run(async |net| {
@@ -295,6 +296,7 @@ fn large_values_are_linearizable_under_faults() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_crash_in_the_middle_ends_neither_an_upload_nor_a_download() {
     Cluster::new(3).seeds(0..3).run(async |net| {
         let client = net

@@ -120,6 +120,7 @@ fn no_two_holders_write() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_write_without_the_fence_is_caught() {
     let failure = (Cluster::new(3).seeds(0..10))
         .try_run(async |net| holders_take_turns(net, false).await)

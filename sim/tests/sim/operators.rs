@@ -20,6 +20,7 @@ async fn certificate(net: &Net, node: u64) -> Result<Vec<u8>> {
 }
 
 #[test]
+#[ignore = "long"]
 fn invitations_under_faults_repeat_with_their_seed() {
     let stories = Mutex::new(Vec::new());
     for _ in 0..2 {
@@ -55,6 +56,7 @@ fn data_outlast_a_replacement_and_an_upgrade() {
 }
 
 #[test]
+#[ignore = "long"]
 fn an_upgrade_does_not_wait_for_a_dead_node_that_is_leaving() {
     Cluster::new(4).version(3).seeds(0..1).run(async |net| {
         let (client, time) = (net.client().await?, Duration::from_secs(30));

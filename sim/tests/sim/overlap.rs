@@ -59,6 +59,7 @@ fn a_full_disk_stays_full_until_the_last_fault_ends() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_cluster_heals_from_everything_at_once() {
     Cluster::new(3).seeds(0..5).run(async |net| {
         let client = net.client().await?;

@@ -52,6 +52,7 @@ fn cluster() -> Cluster {
 }
 
 #[test]
+#[ignore = "long"]
 fn the_excess_is_refused_and_the_rest_succeeds() {
     cluster().run(async |net| {
         let (clients, [done, in_doubt]) = overload(&net, 1).await?;
@@ -65,6 +66,7 @@ fn the_excess_is_refused_and_the_rest_succeeds() {
 }
 
 #[test]
+#[ignore = "long"]
 fn without_shedding_the_cluster_collapses() {
     cluster().run(async |net| {
         Canary::plant(Some(Canary::NothingIsShed));
@@ -77,6 +79,7 @@ fn without_shedding_the_cluster_collapses() {
 }
 
 #[test]
+#[ignore = "long"]
 fn nodes_shed_the_load_of_many_light_clients() {
     cluster().run(async |net| {
         let (_, [done, in_doubt]) = overload(&net, 40).await?;

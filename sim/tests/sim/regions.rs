@@ -183,6 +183,7 @@ fn a_far_proposer_gets_time_to_answer() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_region_that_is_cut_off_serves_its_local_levels_and_converges() {
     cluster().run(async |net| {
         let inside = keyspace(&net, &net.client_in(EU).await?, Serial::Off).await?;

@@ -249,6 +249,7 @@ fn a_repeated_upload_is_not_denied_while_the_name_has_no_keyspace() {
 
 /// The new history has a lower, the same or a higher epoch than the client knows.
 #[test]
+#[ignore = "long"]
 fn a_running_client_notices_that_a_rollback_has_undone_a_swap() {
     for later_changes in [0, 4, 6] {
         cluster().run(async |net| {

@@ -91,6 +91,7 @@ fn crowd(seed: u64) -> Vec<String> {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_crowd_is_served_in_the_same_order() {
     for seed in 0..4 {
         assert_eq!(crowd(seed), crowd(seed), "seed {seed}");

@@ -153,6 +153,7 @@ fn busy_keys_starve_no_others() {
 }
 
 #[test]
+#[ignore = "long"]
 fn other_replicas_take_over_without_a_gap() {
     for nodes in [3, 5] {
         cluster(nodes).seeds(0..2).run(async |net| {

@@ -205,56 +205,67 @@ const PEERS: [Site; 2] = [Site::Node(2), Site::Node(3)];
 const EVERYBODY: [Site; 3] = [Site::Node(2), Site::Node(3), Site::Client(1)];
 
 #[test]
+#[ignore = "long"]
 fn a_slow_disk_is_avoided() {
     check(|| Fault::slow_disk(1, ms(500)));
 }
 
 #[test]
+#[ignore = "long"]
 fn a_disk_that_hangs_is_avoided() {
     check(|| Fault::slow_disk(1, FOREVER));
 }
 
 #[test]
+#[ignore = "long"]
 fn a_disk_that_has_failed_is_avoided() {
     check(|| Fault::failing_disk(1));
 }
 
 #[test]
+#[ignore = "long"]
 fn a_paused_process_is_avoided() {
     check(|| Fault::pause(1));
 }
 
 #[test]
+#[ignore = "long"]
 fn a_node_behind_slow_links_is_avoided() {
     check(|| bad_links(&EVERYBODY, 0.0, ms(50)));
 }
 
 #[test]
+#[ignore = "long"]
 fn a_node_behind_lossy_links_is_avoided() {
     check(|| bad_links(&EVERYBODY, 0.5, Duration::ZERO));
 }
 
 #[test]
+#[ignore = "long"]
 fn a_node_that_nobody_hears_is_avoided() {
     check(|| Fault::one_way([1]));
 }
 
 #[test]
+#[ignore = "long"]
 fn a_node_that_reaches_only_the_client_is_avoided() {
     check(|| bad_links(&PEERS, 1.0, Duration::ZERO));
 }
 
 #[test]
+#[ignore = "long"]
 fn a_broken_link_between_two_nodes_is_avoided() {
     check(|| bad_links(&PEERS[..1], 1.0, Duration::ZERO));
 }
 
 #[test]
+#[ignore = "long"]
 fn a_broken_link_to_the_client_is_avoided() {
     check(|| bad_links(&[Site::Client(1)], 1.0, Duration::ZERO));
 }
 
 #[test]
+#[ignore = "long"]
 fn few_requests_go_to_a_dead_node_before_it_is_ejected() {
     // Coordinators read from their nearest peer, so each node has to be the victim once.
     for (node, work) in (1..=3).flat_map(|node| [ALL[0], ALL[2]].map(|work| (node, work))) {

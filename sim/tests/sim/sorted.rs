@@ -37,6 +37,7 @@ async fn fill(client: &Client, count: usize, level: Level) -> Result<Vec<(String
 }
 
 #[test]
+#[ignore = "long"]
 fn sorted_scans_and_counts_see_every_acknowledged_write_under_faults() {
     let cluster = Cluster::new(5).seeds(0..2).faults(Faults::random());
     cluster.run(async |net| {

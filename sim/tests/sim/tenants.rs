@@ -64,6 +64,7 @@ fn the_throttled_uploads_of_a_keyspace_hold_up_no_others_of_their_client() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_saturating_client_keeps_its_queue_short_beside_another_keyspace() {
     cluster().run(async |net| {
         let noisy = tenant(&net, &net.client().await?, "noisy", &[]).await?;

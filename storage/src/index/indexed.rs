@@ -11,7 +11,7 @@
 //! | ballot (16) | BALLOT; otherwise zero |
 //! | the record | RECORD |
 //! | stored_at, as its distance from the wall time of the record's stamp, or from zero without a record (varint, zigzag) | STORED_AT; otherwise zero |
-//! | the pending ballot (16) and record | pending |
+//! | the pending ballot (16) and record | PENDING |
 //!
 //! A record begins with a byte of flags of its own, and its stamp (16). Version (16), op id (16)
 //! and reach (16) follow if VERSION, OP_ID and REACH say so, and are equal to the stamp otherwise.

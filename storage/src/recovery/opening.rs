@@ -354,7 +354,7 @@ fn cut_torn(
 }
 
 /// Cuts a segment's file. Until the manifest says where the file ends, a seal at its end says so.
-/// The seal has space, because the file was allocated beyond it.
+/// The seal fits, because the file was allocated beyond it.
 fn seal_and_cut(file: &dyn DiskFile, id: SegmentId, end: u64) -> std::io::Result<()> {
     let sealed_end = end + HEAD_LEN as u64;
     if file.len()? > sealed_end {

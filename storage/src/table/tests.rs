@@ -153,6 +153,7 @@ fn blocks_that_are_read_again_are_cached() {
 }
 
 #[test]
+#[ignore = "long"]
 fn no_flipped_bit_is_silent() {
     let disk = MemoryDisk::new();
     let entries = some_entries(300);

@@ -4,7 +4,7 @@
 //! Every lock, wait and atomic of the engine and every operation of its disk lets another thread
 //! continue. A lost wake-up is a deadlock, which fails the test.
 //!
-//! `cargo test --profile quick -p dunlin-storage --features shuttle --test shuttle`. The seeds are
+//! `cargo test --profile ci -p dunlin-storage --features shuttle --test shuttle`. The seeds are
 //! fixed, so a failure is the same the next time. With `DUNLIN_SCHEDULES=10` in the environment,
 //! there are ten times as many schedules. Do this after a change to the engine's locks or threads.
 #![expect(clippy::unwrap_used, reason = "locks of tests")]

@@ -73,7 +73,7 @@ fn tables_are_compressed_only_if_it_is_allowed_and_pays() {
 
 #[test]
 #[ignore = "writes the fixture of a new format version"]
-fn write_compressed_fixture() {
+fn write_fixture() {
     freeze(&stored(true, &model(600, text)), FIXTURE);
 }
 

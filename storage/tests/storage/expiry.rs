@@ -296,6 +296,7 @@ fn expired_values_free_their_space_whether_idle_or_not() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_full_disk_takes_writes_again_once_its_values_have_expired() {
     for len in [400, 16 << 10, 40 << 10] {
         let disk = MemoryDisk::new();
@@ -367,6 +368,7 @@ fn few_expired_values_that_take_much_of_the_tables_are_compacted() {
 
 /// Elsewhere so few superseded entries would not be worth a compaction.
 #[test]
+#[ignore = "long"]
 fn a_full_disk_gets_the_space_of_a_few_small_values_back() {
     for deletes in [false, true] {
         let disk = MemoryDisk::new();

@@ -174,7 +174,7 @@ fn check_cold(engine: &Engine) {
 const DISCARDED: (PartitionId, KeyspaceId) = (PartitionId(7), KeyspaceId(99));
 
 /// Writes the fixture of the current version, once for each version:
-/// `cargo test -p dunlin-storage write_fixture -- --ignored`.
+/// `cargo test -p dunlin-storage fixture::write_fixture -- --ignored`.
 #[test]
 #[ignore = "writes the fixture of a new format version"]
 fn write_fixture() {

@@ -77,6 +77,7 @@ fn stubs_that_come_faster_than_compactions_free_it() {
 }
 
 #[test]
+#[ignore = "long"]
 fn deletes_that_come_faster_than_compactions_free_it() {
     let small = Small::new(3 << 20);
     let first = small.fill(1, |n| expiring(n, 400, 0));

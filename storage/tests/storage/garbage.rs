@@ -90,6 +90,7 @@ fn overwrite(lazy_collection: bool, capacity: Option<u64>) -> [u64; 3] {
 }
 
 #[test]
+#[ignore = "long"]
 fn lazy_collection_moves_less_and_gives_its_space_back() {
     let ([eager, needed, least], [lazy, most, idle]) =
         (overwrite(false, None), overwrite(true, None));

@@ -142,7 +142,8 @@ fn source_files_that_documents_name_exist() {
     let mut violations = Vec::new();
     for file in files(root(), "md") {
         for (line, name) in citations(&read(&file), "rs") {
-            if name.contains('/') && !sources.iter().any(|source| source.ends_with(name)) {
+            let is_linked = file.with_file_name(name).is_file();
+            if name.contains('/') && !is_linked && !sources.iter().any(|it| it.ends_with(name)) {
                 violations.push(format!("{}:{line}: there is no {name}", shown(&file)));
             }
         }

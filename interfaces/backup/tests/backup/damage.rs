@@ -111,7 +111,7 @@ fn a_full_run_beside_a_follower_stays_until_a_run_builds_on_it() {
     });
 }
 
-/// The target of `checks/fuzz/` meets what is behind the checksums, with one byte changed at a time.
+/// Runs the fuzz target on the data inside the checksums, with one byte changed at a time.
 #[tokio::test]
 async fn no_mutation_makes_a_decoder_panic() -> dunlin_sim::Result {
     let shelf = fixture::load(1).await?;

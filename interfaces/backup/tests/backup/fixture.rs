@@ -1,7 +1,7 @@
 //! The backups in `checks/compat/fixtures/backup-*/`, which every later release must restore.
 //!
 //! A new format gets a folder of its own: raise `NEWEST`, and run
-//! `cargo test --workspace --test backup -- --ignored write_the_fixture`.
+//! `cargo test --workspace --test backup -- --ignored write_fixture`.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -192,7 +192,7 @@ async fn an_encrypted_backup_of_format_2_comes_back_whole() -> Result {
 
 #[tokio::test]
 #[ignore = "it writes the fixture"]
-async fn write_the_fixture() -> Result {
+async fn write_fixture() -> Result {
     let identities = identities()?;
     let shelf = made(Shelf::new().encrypted(&identities[0], 7).await?);
     add_recipient(&shelf.store, &identities[1].recipient()).await?;

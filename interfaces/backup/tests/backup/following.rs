@@ -141,6 +141,7 @@ fn runs_merges_prunes_and_restores_at_once_do_no_harm() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_run_after_the_collection_of_tombstones_reads_whole_and_says_so() {
     cluster(1).time_limit(30_000 * SECOND).run(async |net| {
         let (client, shelf) = (connect(&net).await?, Shelf::new());

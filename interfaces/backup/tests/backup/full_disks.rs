@@ -106,16 +106,19 @@ fn check(full: &'static [usize]) {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_full_majority_is_read_saved_and_emptied() {
     check(&[1, 2]);
 }
 
 #[test]
+#[ignore = "long"]
 fn a_full_cluster_is_read_saved_and_emptied() {
     check(&[3, 2, 1]);
 }
 
 #[test]
+#[ignore = "long"]
 fn full_replicas_that_each_lack_other_writes_are_saved() {
     cluster(3).run(async |net| {
         let (client, shelf) = (net.client().await?, Shelf::new());

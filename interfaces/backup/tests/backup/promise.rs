@@ -121,6 +121,7 @@ async fn save(net: &Net, client: &Client, shelf: &Shelf) -> Result<(Run, Range<I
 }
 
 #[test]
+#[ignore = "long"]
 fn every_restore_keeps_the_promise_under_faults() {
     Cluster::new(4)
         .seeds(0..2)
@@ -246,6 +247,7 @@ fn a_run_has_a_keyspace_that_the_first_member_has_not_heard_of() {
 }
 
 #[test]
+#[ignore = "long"]
 fn planted_faults_break_the_promise() {
     assert_eq!(run_beside_a_stale_replica(None), None);
     for (canary, expected) in [

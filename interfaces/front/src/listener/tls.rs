@@ -229,6 +229,7 @@ mod tests {
     }
 
     #[tokio::test]
+    #[ignore = "long"]
     async fn a_connection_ends_with_the_certificate_of_its_client() {
         dunlin_tidy::deadline();
         let mut params = rcgen::CertificateParams::default();

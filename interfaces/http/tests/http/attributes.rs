@@ -60,6 +60,7 @@ fn lists_and_batches_say_that_they_leave_a_large_value_out() {
 }
 
 #[tokio::test]
+#[ignore = "needs outside programs"]
 async fn attributes_of_any_interface_can_be_read_back() {
     let setup = Setup::new();
     let client = setup.cluster.client().await.expect("it answers");

@@ -25,6 +25,7 @@ fn impatient() -> Settings {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_client_that_stalls_loses_its_connection() {
     let setup = Setup::with(impatient());
     for start in [
@@ -79,6 +80,7 @@ async fn a_client_that_does_not_read_loses_its_connection() {
 
 /// Clients may take hours to send or to read large values.
 #[test]
+#[ignore = "long"]
 fn large_values_in_flight_leave_memory_for_small_ones() {
     let setup = Setup::with(Settings {
         memory: 4 << 20,

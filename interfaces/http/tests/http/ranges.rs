@@ -127,6 +127,7 @@ fn a_prefix_is_deleted_step_by_step_and_not_by_accident() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_deletion_that_is_refused_half_way_tells_what_it_has_done() {
     let setup = Setup::new();
     let (mut http, _) = filled(&setup);

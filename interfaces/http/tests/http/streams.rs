@@ -120,6 +120,7 @@ fn a_stream_that_fails_at_once_has_the_status_of_its_error() {
 }
 
 #[tokio::test]
+#[ignore = "long"]
 async fn a_stream_that_fails_later_ends_with_the_error() {
     for version in ["1.0", "1.1"] {
         let server = failing_after_a_page().await;
@@ -144,6 +145,7 @@ async fn the_error_waits_for_the_window_of_http2() {
 }
 
 #[tokio::test]
+#[ignore = "needs outside programs"]
 async fn the_error_of_a_stream_gets_through_nginx() {
     for (directives, exit) in [("", Some(0)), ("proxy_http_version 1.1;", PARTIAL)] {
         let server = failing_after_a_page().await;
@@ -188,6 +190,7 @@ fn interrupt(mut curl: Child, failure: impl FnOnce()) -> Option<i32> {
 
 /// Nobody is left to send an error line, and HTTP/1.0 has no last chunk to leave out.
 #[tokio::test]
+#[ignore = "needs outside programs"]
 async fn a_stream_whose_server_ends_breaks_off_behind_nginx() {
     let setup = Setup::new();
     let client = setup.cluster.client().await.expect("it answers");
@@ -202,6 +205,7 @@ async fn a_stream_whose_server_ends_breaks_off_behind_nginx() {
 }
 
 #[tokio::test]
+#[ignore = "needs outside programs"]
 async fn a_download_that_fails_half_way_breaks_off_behind_nginx() {
     let setup = Setup::new();
     let client = setup.cluster.client().await.expect("it answers");

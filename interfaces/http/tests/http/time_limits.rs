@@ -33,6 +33,7 @@ impl Observer for Counter {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_batch_begins_no_item_after_its_time() {
     dunlin_tidy::deadline();
     let (cluster, counter) = (

@@ -256,6 +256,7 @@ async fn readers_that_stall_take_bounded_memory_and_delay_no_shutdown() {
 }
 
 #[test]
+#[ignore = "needs outside programs"]
 fn events_pass_nginx_at_once() {
     let setup = Setup::new();
     for directives in ["", "proxy_http_version 1.1;"] {

@@ -47,6 +47,7 @@ const SCRIPTS: &str = r##"
 "##;
 
 #[tokio::test]
+#[ignore = "long"]
 async fn scripts_change_one_key_within_limits() {
     dunlin_tidy::deadline();
     let local = Local::start(1).expect("it starts");

@@ -8,6 +8,7 @@ use dunlin_sim::Cluster;
 use tokio::time::timeout;
 
 #[test]
+#[ignore = "long"]
 fn a_deletion_destroys_no_acknowledged_write_even_if_it_is_cancelled() {
     Cluster::new(3).steady().seeds(0..1).run(async |net| {
         let (admin, writer) = (net.client().await?, net.client().await?);

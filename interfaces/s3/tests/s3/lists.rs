@@ -8,6 +8,7 @@ use dunlin_sim::Cluster;
 use crate::objects::put;
 
 #[test]
+#[ignore = "long"]
 fn pages_add_up_to_the_folded_keys() {
     for version in [2, 3] {
         Cluster::new(3)

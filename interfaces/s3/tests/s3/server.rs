@@ -198,6 +198,7 @@ async fn answers_have_what_sdks_need() {
 }
 
 #[tokio::test]
+#[ignore = "long"]
 async fn only_pages_with_a_cors_rule_get_in() {
     let s3 = Setup::new(true);
     let asks = |origin: &str, method: &str, headers: &str| {

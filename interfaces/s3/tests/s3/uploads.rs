@@ -28,6 +28,7 @@ pub(crate) async fn prepare(client: &Client, key: &str) -> Result<(Upload, Compl
 }
 
 #[test]
+#[ignore = "long"]
 fn a_completion_that_is_cancelled_at_any_point_takes_effect_at_most_once() {
     Cluster::new(3).seeds(0..1).run(async |net| {
         let (client, mut late, mut applied) = (net.client().await?, Vec::new(), 0);
@@ -212,6 +213,7 @@ fn without_paxos_no_object_appears_after_an_abort() {
 }
 
 #[test]
+#[ignore = "long"]
 fn parts_are_listed_until_they_are_gone() {
     Cluster::new(3).steady().seeds(0..1).run(async |net| {
         let client = net.client().await?;

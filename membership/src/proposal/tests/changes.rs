@@ -32,6 +32,7 @@ fn fullest(members: &[Member], lists: &Lists) -> f64 {
 }
 
 #[test]
+#[ignore = "long"]
 fn changes_move_little_and_keep_the_balance() {
     for (count, zones) in [(4, 1), (5, 5), (12, 3), (20, 4), (100, 5)] {
         let before = members(count, zones);
@@ -126,6 +127,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 64, failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
+    #[ignore = "long"]
     fn any_changes_keep_the_rules(
         shape in prop::collection::vec((0u64..4, 0u64..3, 1u16..300), 1..12),
         factor in 1u8..6,

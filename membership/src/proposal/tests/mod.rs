@@ -138,6 +138,7 @@ const GOLDEN: [&str; 4] = [
 ];
 
 #[test]
+#[ignore = "long"]
 fn equal_members_hold_equally_much_in_every_shape() {
     for (partition_bits, count, zones, factor) in [
         (8, 1, 1, 3),

@@ -152,6 +152,7 @@ fn add(network: &mut Network, host: usize, by: usize, invite: &str) {
 }
 
 #[test]
+#[ignore = "needs outside programs"]
 fn hosts_come_and_go_while_links_fail() {
     if !is_inside("hosts::hosts_come_and_go_while_links_fail") {
         return;
@@ -199,6 +200,7 @@ fn hosts_come_and_go_while_links_fail() {
 }
 
 #[test]
+#[ignore = "needs outside programs"]
 fn first_try_becomes_a_cluster_of_three_hosts() {
     if !is_inside("hosts::first_try_becomes_a_cluster_of_three_hosts") {
         return;
@@ -237,6 +239,7 @@ fn first_try_becomes_a_cluster_of_three_hosts() {
 }
 
 #[test]
+#[ignore = "needs outside programs"]
 fn cluster_gets_a_second_region_and_a_witness() {
     if !is_inside("hosts::cluster_gets_a_second_region_and_a_witness") {
         return;

@@ -19,6 +19,7 @@ fd00::3 db3
 ";
 
 #[test]
+#[ignore = "needs outside programs"]
 fn hosts_meet_by_any_address_of_their_names_in_both_families() {
     const NAME: &str = "hosts::names::hosts_meet_by_any_address_of_their_names_in_both_families";
     if std::net::UdpSocket::bind("[::]:0").is_err() {

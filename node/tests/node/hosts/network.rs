@@ -40,7 +40,14 @@ pub(super) fn is_inside(test: &str) -> bool {
         Ok(Output { status, .. }) if status.success() => {
             let program = std::env::current_exe().expect("this program");
             let mut again = own(&program.display().to_string());
-            again.args(["--exact", test, "--nocapture", "--test-threads", "1"]);
+            again.args([
+                "--exact",
+                test,
+                "--include-ignored",
+                "--nocapture",
+                "--test-threads",
+                "1",
+            ]);
             let status = again.env(INSIDE, "1").status().expect("it runs");
             assert!(status.success(), "the test failed in its own network");
             return false;

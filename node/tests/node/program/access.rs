@@ -123,6 +123,7 @@ impl Drop for Node {
 }
 
 #[test]
+#[ignore = "long"]
 fn http_asks_for_a_certificate_or_a_token() {
     let home = Home::new();
     let node = Node::start(&home);
@@ -175,6 +176,7 @@ fn http_asks_for_a_certificate_or_a_token() {
 }
 
 #[test]
+#[ignore = "long"]
 fn clients_that_do_not_speak_tls_learn_it_or_lose_their_connection() {
     let home = Home::new();
     let node = Node::start(&home);
@@ -228,6 +230,7 @@ fn a_limited_certificate_lists_only_its_keyspaces() {
 }
 
 #[test]
+#[ignore = "long"]
 fn dev_exposes_only_front_ends_and_only_for_one_run() {
     let home = Home::new();
     let dev = home.dev_with("d", 1, &["--open-to-everybody"]);

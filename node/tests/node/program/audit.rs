@@ -16,6 +16,7 @@ fn objects(log: &str) -> Vec<Value> {
 }
 
 #[test]
+#[ignore = "long"]
 fn changes_are_logged_with_who_made_them_and_without_secrets() {
     let home = Home::new();
     Node::prepare(&home);

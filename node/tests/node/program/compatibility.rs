@@ -171,6 +171,7 @@ fn metrics(page: &str) -> impl Iterator<Item = String> {
 }
 
 #[test]
+#[ignore = "long"]
 fn json_fields_routes_and_metrics_stay() {
     let home = Home::new();
     let dev = home.dev(2);

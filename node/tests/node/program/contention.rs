@@ -54,6 +54,7 @@ fn create(nodes: &[String], number: usize) -> Option<bool> {
 }
 
 #[test]
+#[ignore = "long"]
 fn of_a_thousand_creates_one_succeeds_although_a_node_is_killed() {
     let home = Home::new();
     let dev = home.dev(3);
@@ -141,6 +142,7 @@ async fn await_all(client: &Client) {
 }
 
 #[test]
+#[ignore = "long"]
 fn increments_count_once_although_their_proposer_is_killed() {
     const CLIENTS: i64 = 64;
     const KILLS: usize = 3;

@@ -7,6 +7,7 @@ use rustix::process::{Signal, kill_process};
 use super::{Home, pid};
 
 #[test]
+#[ignore = "long"]
 fn nothing_that_was_acknowledged_is_lost_when_all_nodes_are_killed() {
     let home = Home::new();
     let dev = home.dev(3);
@@ -72,6 +73,7 @@ fn nothing_that_was_acknowledged_is_lost_when_all_nodes_are_killed() {
 /// After a restart, a node generates stamps above all that it generated before. A client that does
 /// not know those stamps must not write below them.
 #[test]
+#[ignore = "long"]
 fn a_write_is_not_older_than_what_was_there_before_it() {
     let home = Home::new();
     for round in 0..3 {
@@ -87,6 +89,7 @@ fn a_write_is_not_older_than_what_was_there_before_it() {
 }
 
 #[test]
+#[ignore = "long"]
 fn two_nodes_of_three_continue_and_the_third_one_comes_back() {
     let home = Home::new();
     let dev = home.dev(3);

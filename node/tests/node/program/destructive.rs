@@ -99,6 +99,7 @@ fn bulk_writes_leave_locks_alone_and_a_delete_takes_the_keys_that_it_counted() {
 }
 
 #[test]
+#[ignore = "long"]
 fn keys_that_are_named_like_locks_stay_writable_in_a_minority() {
     let home = Home::new();
     let dev = home.dev(3);

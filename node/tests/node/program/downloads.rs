@@ -76,6 +76,7 @@ fn a_download_keeps_what_is_at_its_target() {
 }
 
 #[tokio::test]
+#[ignore = "long"]
 async fn a_changed_value_is_not_taken_for_a_damaged_one() {
     let home = Home::new();
     let dev = home.dev(1);

@@ -26,6 +26,7 @@ fn exported(home: &Home, keyspace: &str) -> BTreeMap<String, Value> {
 }
 
 #[test]
+#[ignore = "long"]
 fn an_export_comes_back_the_same() {
     let home = Home::new();
     let dev = home.dev(1);
@@ -139,6 +140,7 @@ fn the_last_row_of_a_key_wins_and_bad_rows_are_counted() {
 }
 
 #[test]
+#[ignore = "long"]
 fn an_export_and_an_import_fail_if_their_keyspace_is_swapped() {
     let home = Home::new();
     let dev = home.dev(1);

@@ -6,6 +6,7 @@ use super::Home;
 use super::metrics::scrape;
 
 #[test]
+#[ignore = "long"]
 fn nodes_of_other_regions_are_as_far_as_wan_says() {
     let home = Home::new();
     for (line, why) in [

@@ -3,6 +3,7 @@
 use super::{Home, bytes};
 
 #[test]
+#[ignore = "long"]
 fn what_cannot_continue_names_its_keyspace_and_the_way_out() {
     let home = Home::new();
     let dev = home.dev(3);
@@ -59,6 +60,7 @@ fn what_cannot_continue_names_its_keyspace_and_the_way_out() {
 }
 
 #[test]
+#[ignore = "long"]
 fn upload_that_cannot_fit_its_quota_stores_nothing() {
     let home = Home::new();
     let dev = home.dev(1);

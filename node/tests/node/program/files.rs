@@ -9,6 +9,7 @@ use rustix::process::{Signal, kill_process};
 use super::{Home, Ran, bytes, pid};
 
 #[test]
+#[ignore = "long"]
 fn a_large_file_goes_in_and_out() {
     let home = Home::new();
     let dev = home.dev(3);
@@ -51,6 +52,7 @@ fn a_large_file_goes_in_and_out() {
 }
 
 #[test]
+#[ignore = "long"]
 fn an_interrupted_upload_says_how_to_resume() {
     let home = Home::new();
     let dev = home.dev(3);

@@ -3,6 +3,7 @@
 use super::{Home, bytes};
 
 #[test]
+#[ignore = "long"]
 fn keyspaces_are_created_altered_listed_and_dropped() {
     let home = Home::new();
     let _dev = home.dev(3);
@@ -83,6 +84,7 @@ fn keyspaces_are_created_altered_listed_and_dropped() {
 }
 
 #[test]
+#[ignore = "long"]
 fn keys_with_one_prefix_are_scanned_in_order() {
     let home = Home::new();
     let _dev = home.dev(3);
@@ -152,6 +154,7 @@ fn keys_with_one_prefix_are_scanned_in_order() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_scan_resumes_at_a_cursor_and_says_what_it_leaves_out() {
     let home = Home::new();
     let dev = home.dev(3);

@@ -109,6 +109,7 @@ fn an_application_works_with_typed_values_and_many_keys() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_failed_condition_brings_what_made_it_fail() {
     let home = Home::new();
     let dev = home.dev(3);
@@ -211,6 +212,7 @@ fn updates_from_many_tasks_are_all_applied() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_write_in_doubt_is_settled_once_the_cluster_is_back() {
     let home = Home::new();
     let dev = home.dev(3);

@@ -17,6 +17,7 @@ fn start(home: &Home, before: &str, script: &str) -> Running {
 }
 
 #[test]
+#[ignore = "long"]
 fn inherited_processes_are_neither_signalled_nor_awaited() {
     let home = Home::new();
     let dev = home.dev(1);
@@ -43,6 +44,7 @@ fn inherited_processes_are_neither_signalled_nor_awaited() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_command_gets_each_signal_once_and_inherits_what_is_ignored() {
     let home = Home::new();
     let dev = home.dev(1);
@@ -87,6 +89,7 @@ fn a_command_gets_each_signal_once_and_inherits_what_is_ignored() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_daemon_outlives_a_command_that_has_reloaded_on_sighup() {
     let home = Home::new();
     let dev = home.dev(1);
@@ -100,6 +103,7 @@ fn a_daemon_outlives_a_command_that_has_reloaded_on_sighup() {
 }
 
 #[test]
+#[ignore = "long"]
 fn ctrl_c_stops_the_calling_script_only_with_reraise() {
     let home = Home::new();
     let dev = home.dev(1);

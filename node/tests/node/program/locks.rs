@@ -22,6 +22,7 @@ fn start(home: &Home, options: &str, script: &str) -> Running {
 }
 
 #[test]
+#[ignore = "long"]
 fn commands_take_turns_and_get_signals() {
     let home = Home::new();
     let dev = home.dev(1);
@@ -63,6 +64,7 @@ fn commands_take_turns_and_get_signals() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_command_and_its_children_do_not_outlive_their_lock() {
     let home = Home::new();
     let dev = home.dev(1);
@@ -91,6 +93,7 @@ fn a_command_and_its_children_do_not_outlive_their_lock() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_cluster_without_watches_has_locks() {
     let home = super::releases::unpack("2bbb64f");
     let dev = home.dev(3);
@@ -108,6 +111,7 @@ fn a_cluster_without_watches_has_locks() {
 }
 
 #[test]
+#[ignore = "long"]
 fn the_lock_is_held_until_all_processes_have_ended() {
     let home = Home::new();
     let dev = home.dev(1);
@@ -136,6 +140,7 @@ fn the_lock_is_held_until_all_processes_have_ended() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_longer_lease_is_respected_after_a_swap_without_access_to_the_old_keyspace() {
     let home = Home::new();
     let dev = home.dev(1);

@@ -37,6 +37,7 @@ impl Drop for Process {
 const PUT: &str = "--context d/context.toml put a 1 --timeout 30s";
 
 #[test]
+#[ignore = "long"]
 fn a_node_serves_and_stops_while_its_log_is_not_read() {
     let home = Home::new();
     let dev = home.dev(1);
@@ -64,6 +65,7 @@ fn a_node_serves_and_stops_while_its_log_is_not_read() {
 }
 
 #[test]
+#[ignore = "long"]
 fn dev_serves_and_stops_while_its_output_is_not_read() {
     let home = Home::new();
     let first = home.dev(1);

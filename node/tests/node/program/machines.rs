@@ -52,6 +52,7 @@ fn stop(mut process: Child) {
 }
 
 #[test]
+#[ignore = "long"]
 fn machine_joins_with_three_nodes_and_continues_when_one_leaves() {
     let home = Home::new();
     let dev = home.dev(3);
@@ -165,6 +166,7 @@ fn the_plan_counts_all_nodes_of_a_machine() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_failed_node_starts_again_beside_the_others() {
     let home = Home::new();
     let port = prepare_founders(&home);

@@ -38,6 +38,7 @@ impl Home {
 }
 
 #[test]
+#[ignore = "long"]
 fn drained_node_stops_without_an_error_for_anybody() {
     let home = Home::new();
     let dev = home.dev(3);
@@ -75,6 +76,7 @@ fn drained_node_stops_without_an_error_for_anybody() {
 }
 
 #[test]
+#[ignore = "long"]
 fn node_is_found_at_its_new_address() {
     let home = Home::new();
     let dev = home.dev(3);
@@ -103,6 +105,7 @@ fn node_is_found_at_its_new_address() {
 }
 
 #[test]
+#[ignore = "long"]
 fn cluster_whose_members_have_changed_moves_to_other_ports() {
     let home = Home::new();
     let dev = home.dev(3);
@@ -120,6 +123,7 @@ fn cluster_whose_members_have_changed_moves_to_other_ports() {
 }
 
 #[test]
+#[ignore = "long"]
 fn last_node_continues_without_the_lost_ones() {
     let home = Home::new();
     let dev = home.dev(3);

@@ -87,6 +87,7 @@ impl Home {
 }
 
 #[test]
+#[ignore = "long"]
 fn members_come_and_go_while_clients_write() {
     let home = Home::new();
     let dev = home.dev(3);
@@ -182,6 +183,7 @@ fn members_come_and_go_while_clients_write() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_dead_node_is_removed_without_a_command() {
     let home = Home::new();
     let dev = home.dev_with("d", 4, &["--partition-bits", "6"]);

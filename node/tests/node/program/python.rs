@@ -52,6 +52,7 @@ fn prepare(environment: &Path, package: &Path) -> Result<(), String> {
 }
 
 #[test]
+#[ignore = "needs outside programs"]
 fn the_tests_in_python_pass() {
     // pytest gives each of its tests a deadline.
     dunlin_tidy::deadline_in(Duration::from_mins(60));

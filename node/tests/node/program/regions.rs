@@ -299,6 +299,7 @@ fn remove_ap(home: &Home) {
 }
 
 #[test]
+#[ignore = "long"]
 fn regions_serve_their_levels_alone_and_continue_without_a_lost_one() {
     let home = Home::new();
     let dev = home.dev_with("d", 6, &["--regions", "eu,us,ap"]);
@@ -343,6 +344,7 @@ fn regions_serve_their_levels_alone_and_continue_without_a_lost_one() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_forgotten_region_never_silently_creates_an_unnamed_one() {
     let home = Home::new();
     let dev = home.dev_with("d", 1, &["--regions", "eu"]);

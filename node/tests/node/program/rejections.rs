@@ -21,6 +21,7 @@ fn start(home: &Home, name: &str) -> [Running; 3] {
 }
 
 #[test]
+#[ignore = "long"]
 fn clients_continue_with_renewed_files_and_exit_without() {
     let home = Home::new();
     let dev = home.dev(3);
@@ -87,6 +88,7 @@ fn clients_continue_with_renewed_files_and_exit_without() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_backup_whose_only_keyspace_is_dropped_exits() {
     let home = Home::new();
     let dev = home.dev(1);

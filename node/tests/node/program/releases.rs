@@ -1,4 +1,4 @@
-//! What earlier releases stored opens whole. `checks/compat/make_fixture.py` describes the fixtures.
+//! Opens the data of earlier releases. `checks/compat/make_fixture.py` describes the fixtures.
 
 use std::fs;
 use std::path::Path;
@@ -142,21 +142,25 @@ fn dev_folder_opens(release: &str) {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_dev_folder_of_70e4cc7_opens() {
     dev_folder_opens("70e4cc7");
 }
 
 #[test]
+#[ignore = "long"]
 fn a_dev_folder_of_2bbb64f_opens() {
     dev_folder_opens("2bbb64f");
 }
 
 #[test]
+#[ignore = "long"]
 fn a_cluster_of_01ec013d_opens_and_its_backup_and_tokens_work() {
     cluster_opens_and_its_backup_and_tokens_work("01ec013d", 2);
 }
 
 #[test]
+#[ignore = "long"]
 fn a_cluster_of_b4f6752c_opens_and_its_backup_and_tokens_work() {
     cluster_opens_and_its_backup_and_tokens_work("b4f6752c", 3);
 }
@@ -303,6 +307,7 @@ fn copy_to(disk: &MemoryDisk, folder: &Path, prefix: &str) {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_crash_at_any_step_of_the_first_start_loses_nothing() {
     let home = unpack("70e4cc7");
     let mut config = Config::load(&home.path("d/n2/config.toml"), None).expect("valid");

@@ -35,6 +35,7 @@ fn ends(member: &Value) -> u64 {
 }
 
 #[test]
+#[ignore = "long"]
 fn certificates_are_renewed_before_they_expire_and_under_a_new_ca() {
     let home = Home::new();
     let dev = home.dev(3);

@@ -49,6 +49,7 @@ fn of_default(keyspaces: &Value) -> &Value {
 }
 
 #[test]
+#[ignore = "long"]
 fn node_that_was_away_is_named_and_then_repaired() {
     let home = Home::new();
     let dev = home.dev(3);
@@ -101,6 +102,7 @@ fn node_that_was_away_is_named_and_then_repaired() {
 }
 
 #[test]
+#[ignore = "long"]
 fn replicas_are_equal_while_clients_write() {
     let home = Home::new();
     let dev = home.dev(3);
@@ -128,6 +130,7 @@ fn replicas_are_equal_while_clients_write() {
 
 /// A cluster of version 1 has no catch-up, so its replicas stay as they are.
 #[test]
+#[ignore = "long"]
 fn differences_are_named_and_stay_until_the_upgrade_is_finished() {
     let home = unpack("2bbb64f");
     let dev = home.dev(3);
@@ -176,6 +179,7 @@ fn differences_are_named_and_stay_until_the_upgrade_is_finished() {
 }
 
 #[test]
+#[ignore = "long"]
 fn damaged_chunk_counts_until_no_value_needs_it() {
     let home = Home::new();
     let dev = home.dev(1);
@@ -207,6 +211,7 @@ fn damaged_chunk_counts_until_no_value_needs_it() {
 }
 
 #[test]
+#[ignore = "long"]
 fn recover_drops_only_the_record_that_cannot_be_read() {
     let home = Home::new();
     let dev = home.dev(1);

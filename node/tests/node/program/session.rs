@@ -11,6 +11,7 @@ fn is_version(text: &str) -> bool {
 }
 
 #[test]
+#[ignore = "long"]
 fn the_readmes_session() {
     let home = Home::new();
     home.dunlin("get a").expect(5);

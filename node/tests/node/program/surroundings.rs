@@ -96,6 +96,7 @@ fn files_of_others_are_not_counted_not_checked_and_not_deleted() {
 }
 
 #[test]
+#[ignore = "long"]
 fn connections_leave_descriptors_for_the_engine() {
     let home = Home::new();
     home.dev(1).stop();

@@ -94,6 +94,7 @@ fn the_shell_completes_keys_and_survives_errors_and_interrupts() {
 }
 
 #[test]
+#[ignore = "long"]
 fn the_shell_finds_the_next_dev_cluster() {
     let home = Home::new();
     let dev = home.dev(1);

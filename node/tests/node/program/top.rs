@@ -6,6 +6,7 @@ use super::Home;
 use super::terminal::Terminal;
 
 #[test]
+#[ignore = "long"]
 fn top_shows_the_hottest_keys_of_all_nodes() {
     let home = Home::new();
     let dev = home.dev(3);

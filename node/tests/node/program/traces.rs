@@ -120,6 +120,7 @@ fn create_over_http(home: &Home, key: &str, traceparent: &str) {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_compare_and_set_is_traced_across_three_nodes() {
     let (home, (url, taken)) = (Home::new(), collector());
     let dev = home.dev_with("d", 3, &["--traces", &url]);
@@ -229,6 +230,7 @@ fn a_compare_and_set_is_traced_across_three_nodes() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_collector_that_hangs_costs_only_spans() {
     let home = Home::new();
     let first = home.dev(1);
@@ -280,6 +282,7 @@ fn a_collector_that_hangs_costs_only_spans() {
 }
 
 #[test]
+#[ignore = "long"]
 fn the_exporter_follows_otlp_and_its_variables() {
     let home = Home::new();
     let first = home.dev(1);

@@ -36,6 +36,7 @@ impl Home {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_value_is_whole_whoever_is_killed_during_its_upload() {
     let home = Home::new();
     let dev = home.dev(3);
@@ -67,6 +68,7 @@ fn a_value_is_whole_whoever_is_killed_during_its_upload() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_chunk_that_rots_on_a_disk_is_read_elsewhere_and_repaired() {
     let home = Home::new();
     let dev = home.dev(3);

@@ -83,6 +83,7 @@ impl Drop for Running {
 }
 
 #[test]
+#[ignore = "long"]
 fn changes_are_printed_as_lines_until_the_reader_has_enough() {
     let home = Home::new();
     let dev = home.dev(1);

@@ -368,6 +368,7 @@ fn full_disk_takes_the_deletions_of_a_list_and_claims_no_more() {
 
 /// So many units that rounds are left out, and more of them differ than one request can name.
 #[test]
+#[ignore = "long"]
 fn tens_of_thousands_of_units_become_in_sync() {
     let mut net = Net::with(3, |config| {
         let founders = Founders {

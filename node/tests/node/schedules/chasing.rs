@@ -86,6 +86,7 @@ fn catch_up_takes_as_long_as_the_missed_keys() {
 }
 
 #[test]
+#[ignore = "long"]
 fn transfer_takes_as_long_as_the_earlier_keys() {
     for order in ORDERS {
         let mut inserts = Inserts::new(order);

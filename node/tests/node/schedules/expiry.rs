@@ -169,6 +169,7 @@ fn serial_value_gets_no_stub_and_its_chunks_go_with_its_tombstone() {
 }
 
 #[test]
+#[ignore = "long"]
 fn values_of_ten_times_the_disk_pass_through_it() {
     const DISK: u64 = 16 << 20;
     const EACH_SECOND: u64 = 24;

@@ -131,6 +131,7 @@ fn nodes_that_start_together_get_their_share_in_one_step() {
 
 /// Operations wait for the others until they know the new topology.
 #[test]
+#[ignore = "long"]
 fn all_members_learn_a_new_topology_at_once() {
     // More than one node tells at once.
     let mut net = Net::new(30);

@@ -129,6 +129,7 @@ fn renames_and_drops_wait_for_a_region_that_confirms_writes_alone() {
 /// Cuts random nodes off during a rename. Once it is acknowledged or the name is taken again, no
 /// operation under the old name succeeds, whether the cut lasts or ends while it is in flight.
 #[test]
+#[ignore = "long"]
 fn no_quorum_answers_under_a_name_that_is_free() {
     let seeds = std::env::var("DUNLIN_NODE_SEEDS").map_or(27, |it| it.parse().expect("a number"));
     let mut freed = 0;

@@ -178,6 +178,7 @@ pub(super) fn is_gather(message: &Message) -> bool {
 }
 
 #[test]
+#[ignore = "long"]
 fn sorted_scans_and_counts_are_those_of_a_model() {
     for seed in 0..4 {
         let mut random = SplitMix::new(seed);

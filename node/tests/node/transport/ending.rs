@@ -30,6 +30,7 @@ fn short_lived(ca: &ClusterCa, names: &[String]) -> CertifiedKey {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_client_loses_its_connection_when_its_certificate_expires() {
     run(async {
         let ca = ClusterCa::create().expect("made");
@@ -50,6 +51,7 @@ fn a_client_loses_its_connection_when_its_certificate_expires() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_peer_shows_its_new_certificate_when_the_old_one_expires() {
     run(async {
         let ca = ClusterCa::create().expect("made");

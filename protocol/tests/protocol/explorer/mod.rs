@@ -92,7 +92,7 @@ const MODES: [Mode; 7] = [
     Mode::Mix,
 ];
 
-/// How many seeds of each mode a plain `cargo test` runs. This takes a few seconds.
+/// How many seeds of each mode CI runs. This takes a few seconds.
 const SEEDS: u64 = 1500;
 
 /// The number of seeds within which each broken rule must be caught. The rarest needs about 4,000.
@@ -107,6 +107,7 @@ fn variable(name: &str) -> Option<u64> {
 }
 
 #[test]
+#[ignore = "long"]
 fn every_history_has_a_legal_order() {
     let first = variable("DUNLIN_EXPLORE_SEED").unwrap_or(1);
     let count = variable("DUNLIN_EXPLORE_SEEDS").unwrap_or(SEEDS);
@@ -228,7 +229,7 @@ fn report(seed: u64, mode: Mode, roles: Roles) -> ! {
     }
     panic!(
         "{mode:?}, {roles:?}, seed {seed}: the history has no legal order. Repeat it with\n    \
-         DUNLIN_EXPLORE_SEED={seed} DUNLIN_EXPLORE_SEEDS=1 cargo test -p dunlin-protocol --test protocol explorer"
+         DUNLIN_EXPLORE_SEED={seed} DUNLIN_EXPLORE_SEEDS=1 cargo test -p dunlin-protocol --test protocol explorer -- --include-ignored"
     );
 }
 

@@ -113,6 +113,7 @@ async fn restart(net: &Net, nodes: usize) {
 }
 
 #[test]
+#[ignore = "long"]
 fn readers_notice_a_rollback_of_all_nodes() {
     cluster(3, 3).seeds(0..4).run(async |net| {
         let client = net.client().await?;
@@ -253,6 +254,7 @@ fn a_watch_follows_a_rename_while_its_source_loses_unsynced_writes() {
 }
 
 #[test]
+#[ignore = "long"]
 fn restarts_and_rebalancing_reset_no_reader() {
     cluster(3, 3).seeds(0..2).run(async |net| {
         let client = net.client().await?;
@@ -274,6 +276,7 @@ fn restarts_and_rebalancing_reset_no_reader() {
 }
 
 #[test]
+#[ignore = "long"]
 fn catch_up_does_not_trust_a_cursor_of_a_replaced_history() {
     cluster(3, 3).run(async |net| {
         let client = net.client().await?;

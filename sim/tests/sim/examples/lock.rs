@@ -88,12 +88,14 @@ async fn reports_get_newer(
 }
 
 #[test]
+#[ignore = "long"]
 fn the_right_lock_passes() {
     let cluster = Cluster::new(5).seeds(0..3).faults(Faults::random());
     cluster.run(async |net| reports_get_newer(net, publish).await);
 }
 
 #[test]
+#[ignore = "long"]
 fn trust_in_the_time_to_live_is_caught() {
     let cluster = Cluster::new(5).seeds(0..10);
     let failure = cluster

@@ -73,12 +73,14 @@ async fn nothing_is_sold_twice(
 }
 
 #[test]
+#[ignore = "long"]
 fn the_right_shop_passes() {
     let cluster = Cluster::new(5).seeds(0..3).faults(Faults::random());
     cluster.run(async |net| nothing_is_sold_twice(net, buy).await);
 }
 
 #[test]
+#[ignore = "long"]
 fn a_look_before_the_sale_is_caught() {
     let cluster = Cluster::new(3).seeds(0..20);
     let failure = cluster.try_run(async |net| nothing_is_sold_twice(net, look_and_buy).await);

@@ -131,12 +131,14 @@ async fn no_money_is_lost_or_made(net: Net, book: impl Book) -> Result {
 }
 
 #[test]
+#[ignore = "long"]
 fn the_right_transfers_pass() {
     let cluster = Cluster::new(5).seeds(0..3).faults(Faults::random());
     cluster.run(async |net| no_money_is_lost_or_made(net, book).await);
 }
 
 #[test]
+#[ignore = "long"]
 fn a_transfer_that_is_made_again_is_caught() {
     let cluster = Cluster::new(5).seeds(0..10);
     let failure = cluster

@@ -447,6 +447,7 @@ fn reads_are_right_or_their_partition_is_suspect() {
 
 /// Fills a disk, deletes, and kills the process in the middle of upkeep, again and again.
 #[test]
+#[ignore = "long"]
 fn an_engine_on_a_full_disk_works_and_opens() {
     check(FULL_RUNS, |seed| {
         let (disk, mut random) = (MemoryDisk::new(), Random(seed));

@@ -73,6 +73,7 @@ fn run_within(
 const STEPS: usize = 130;
 
 #[test]
+#[ignore = "long"]
 fn every_stop_of_every_run() {
     let (mut runs, mut seen) = (0, Seen::default());
     for seed in 0..4 {
@@ -108,6 +109,7 @@ fn every_stop_of_every_run() {
 /// The disks are full again and again, so that upkeep has to use its reserve. This tries a third of
 /// the stops.
 #[test]
+#[ignore = "long"]
 fn stops_on_a_full_disk() {
     let (mut runs, mut seen) = (0, Seen::default());
     let options = Options {

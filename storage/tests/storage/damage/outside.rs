@@ -38,6 +38,7 @@ fn whole(disk: &dyn Disk) -> Verification {
 /// The engine writes, flushes, merges, collects, is closed, killed, loses power, and is opened
 /// again. All files are checked before each change of the disk.
 #[test]
+#[ignore = "long"]
 fn a_check_passes_at_every_moment_of_an_engine() {
     let disk = MemoryDisk::new();
     let (checks, most) = (Arc::new(AtomicU64::new(0)), Arc::new(AtomicU64::new(0)));
@@ -110,6 +111,7 @@ fn a_check_passes_at_every_moment_of_an_engine() {
 /// The engine continues between any two operations of the check: files appear, disappear, and are
 /// cut.
 #[test]
+#[ignore = "long"]
 fn a_check_passes_whatever_happens_in_the_middle_of_it() {
     let disk = MemoryDisk::new();
     let engine = Engine::open(Arc::new(disk.clone()), TINY).expect("opens").0;

@@ -144,6 +144,7 @@ fn check_damaged(disk: &MemoryDisk, expected: &Contents, label: &str) -> Recover
 }
 
 #[test]
+#[ignore = "long"]
 fn no_flipped_bit_is_silent() {
     let disk = MemoryDisk::new();
     let expected = build(&disk, true);

@@ -59,6 +59,7 @@ fn an_intact_directory_passes() {
 }
 
 #[test]
+#[ignore = "long"]
 fn every_flipped_bit_is_reported_and_what_reads_differently_is_suspect() {
     let (files, model) = build();
     let (mut flips, mut precise) = (0, 0);
@@ -122,6 +123,7 @@ fn every_flipped_bit_is_reported_and_what_reads_differently_is_suspect() {
 /// This covers each part of a table, of a segment of the log and of a cold one, and of the
 /// manifest.
 #[test]
+#[ignore = "long"]
 fn no_byte_of_any_file_is_unchecked() {
     let disk = MemoryDisk::new();
     let engine = open_with(&disk, TINY);
@@ -301,6 +303,7 @@ fn the_scrubber_finds_damage_in_cold_data() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_snapshot_is_a_directory_of_its_own() {
     let disk = MemoryDisk::new();
     let (mut random, mut model, mut n) = (Random(5), Model::new(), 0);

@@ -49,6 +49,7 @@ fn a_failed_write_poisons_and_loses_nothing_acknowledged() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_short_write_is_completed() {
     for seed in 20..24 {
         let mut n = 1;
@@ -126,6 +127,7 @@ fn a_failed_link_is_no_snapshot() {
 /// From some operation on, the disk is full for everything that needs space. Later it has space
 /// again.
 #[test]
+#[ignore = "long"]
 fn a_disk_that_fills_up_at_any_operation_fails_nothing() {
     let mut refused = 0;
     for seed in 40..43 {
@@ -159,6 +161,7 @@ fn a_disk_that_fills_up_at_any_operation_fails_nothing() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_full_disk_refuses_writes_and_poisons_nothing() {
     let mut refused = 0;
     for seed in 30..33 {
@@ -365,6 +368,7 @@ fn deletes_free_a_full_disk() {
 /// Other programs fill the disk while the engine is idle and keeps little space. Writes are refused
 /// then before there is more than can be flushed.
 #[test]
+#[ignore = "long"]
 fn deletes_free_a_disk_that_filled_up_when_idle() {
     let small = Options {
         memtable_bytes: 2 << 10,

@@ -190,6 +190,7 @@ fn check_in(dir: &Path) {
 /// These tests run one after another, in a program of their own. A process that is being started
 /// holds the lock of every data directory for a moment.
 #[test]
+#[ignore = "needs outside programs"]
 fn small_disks_fill_up_and_continue() {
     for (kind, bytes) in [
         ("ext2", 24 << 20),

@@ -82,7 +82,7 @@ impl Relays {
         }
     }
 
-    /// Sends a chunk to the first of these replicas that can take it, for all after it.
+    /// Sends a chunk to the first of these replicas that can take it, to relay to the later ones.
     fn send_to_region(
         &mut self,
         call: RegisterCall,

@@ -19,7 +19,7 @@ use super::{ChunkAudit, DiskQueue, Store, Work};
 const STUBS: Version = Version(2);
 /// Time between two looks for expired values.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
-/// What one step may handle ([`Engine::expired`](dunlin_storage::Engine::expired)), and the backoff
+/// What one step may handle ([`Engine::expired`](dunlin_storage::Engine::expired)), and the delay
 /// before the next one. That is some 100,000 short keys a second.
 const SLICE_BYTES: usize = 256 << 10;
 const STEP_PAUSE: Duration = Duration::from_millis(20);

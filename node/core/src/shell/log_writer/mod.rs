@@ -324,6 +324,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "long"]
     fn rot_in_the_last_write_of_an_idle_log_is_found_after_a_loss_of_power() {
         const VALUE: &[u8] = b"the last value";
         for seed in 0..8 {

@@ -4,6 +4,7 @@ use super::{Home, Operator};
 use crate::hosts::guide::blocks;
 
 #[test]
+#[ignore = "long"]
 fn every_command_works_with_an_identity_and_explains_a_wrong_one() {
     let (home, endpoint) = (&Home::new(), None);
     let (dev, operator) = (home.dev(1), Operator { home, endpoint });

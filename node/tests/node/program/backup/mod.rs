@@ -70,6 +70,7 @@ impl Operator<'_> {
 }
 
 #[test]
+#[ignore = "needs outside programs"]
 fn the_runbooks_undo_a_delete_and_bring_a_lost_cluster_back_on_fewer_nodes() {
     let home = Home::new();
     let garage = Garage::start(&home.path("garage"), "backups");
@@ -159,6 +160,7 @@ fn the_runbooks_undo_a_delete_and_bring_a_lost_cluster_back_on_fewer_nodes() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_partial_run_fails_and_is_named_by_every_command() {
     let home = &Home::new();
     let dev = home.dev(1);

@@ -67,6 +67,7 @@ fn answer(mut stream: impl Read + Write, habit: &mut Habit) -> io::Result<()> {
 }
 
 #[test]
+#[ignore = "long"]
 fn transient_errors_object_lock_and_missing_features_end_no_run() {
     let home = &Home::new();
     let dev = home.dev(1);

@@ -34,6 +34,7 @@ fn seeds(usual: u64) -> u64 {
 }
 
 #[test]
+#[ignore = "long"]
 fn every_schedule_keeps_its_promises() {
     Mark::take_met().for_each(drop);
     for seed in 0..seeds(40) {
@@ -56,6 +57,7 @@ fn every_schedule_keeps_its_promises() {
 }
 
 #[test]
+#[ignore = "long"]
 fn every_schedule_keeps_its_promises_while_replicas_change() {
     Mark::take_met().for_each(drop);
     for seed in 0..seeds(10) {
@@ -76,6 +78,7 @@ fn every_schedule_keeps_its_promises_while_replicas_change() {
 
 /// Half of the replicas continue alone when the others are damaged or lost (docs/protocol.md 2.5).
 #[test]
+#[ignore = "long"]
 fn every_schedule_keeps_its_promises_with_an_even_number_of_replicas() {
     Mark::take_met().for_each(drop);
     for seed in 0..seeds(6) {
@@ -87,6 +90,7 @@ fn every_schedule_keeps_its_promises_with_an_even_number_of_replicas() {
 }
 
 #[test]
+#[ignore = "long"]
 fn every_schedule_keeps_its_promises_with_fast_rounds() {
     let was_met = Mark::watch(|| {
         for seed in UPGRADED..UPGRADED + seeds(20) {
@@ -105,6 +109,7 @@ fn every_schedule_keeps_its_promises_with_fast_rounds() {
 /// Without this test, the first one could pass because it looks at nothing. To save time, the
 /// search begins a little before the first seed that shows the damage.
 #[test]
+#[ignore = "long"]
 fn broken_rules_are_caught() {
     for (broken, from) in [
         (Break::TriedTravels, 105),

@@ -91,6 +91,7 @@ fn with_losses(seed: u64, is_traced: bool) -> World {
 }
 
 #[test]
+#[ignore = "long"]
 fn survivors_keep_what_they_hold_and_refusals_stay_refusals() {
     let cases = [Case::FastSurvived, Case::Withdrawn, Case::Finished];
     explore(SEEDS, &cases, 2, |seed, _, is_traced| {
@@ -99,6 +100,7 @@ fn survivors_keep_what_they_hold_and_refusals_stay_refusals() {
 }
 
 #[test]
+#[ignore = "long"]
 fn random_schedules_catch_broken_rules_of_losses() {
     for (canary, expected) in [
         (

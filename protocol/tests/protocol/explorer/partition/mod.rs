@@ -129,7 +129,7 @@ enum Violation {
     Refusal,
 }
 
-/// How many schedules a plain `cargo test` runs.
+/// How many schedules CI runs.
 const SEEDS: u64 = 300;
 
 /// The same for each kind of keyspace in regions, whose schedules take longer.
@@ -215,7 +215,7 @@ fn explore(seeds: u64, cases: &[Case], times: u64, run: impl Fn(u64, Option<Rule
             run(seed, None, true);
             panic!(
                 "seed {seed}: {violation:?}. Repeat it with\n    DUNLIN_EXPLORE_SEED={seed} \
-                 DUNLIN_EXPLORE_SEEDS=1 cargo test -p dunlin-protocol --test protocol partition"
+                 DUNLIN_EXPLORE_SEEDS=1 cargo test -p dunlin-protocol --test protocol partition -- --include-ignored"
             );
         }
         for (case, times) in world.met {

@@ -63,6 +63,7 @@ fn shared_watermarks_hold_for_every_keyspace() {
 }
 
 #[test]
+#[ignore = "long"]
 fn random_schedules_catch_broken_rules() {
     let histories = Vec::from_iter((0..HISTORIES).map(History::new));
     for rule in [
