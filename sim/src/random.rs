@@ -15,7 +15,6 @@ pub(crate) struct Random {
 }
 
 impl Random {
-    /// Creates the generator of a seed.
     pub(crate) fn new(seed: u64) -> Self {
         let mut mix = SplitMix::new(seed);
         Self {

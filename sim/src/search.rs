@@ -46,7 +46,6 @@ pub(crate) trait Model {
 /// An operation and the time in which it ran.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Interval<O> {
-    /// The operation.
     pub(crate) operation: O,
     /// Start of the operation. It takes effect after this time.
     pub(crate) invoked_at: u64,

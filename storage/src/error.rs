@@ -298,7 +298,6 @@ impl FileError {
         move |source| Self::Io { file, source }
     }
 
-    /// Whether the disk was full.
     pub(crate) fn is_disk_full(&self) -> bool {
         matches!(self, Self::Io { source, .. } if is_disk_full(source))
     }

@@ -56,7 +56,6 @@ pub(crate) fn prefix(keyspace: KeyspaceId, partition: PartitionId) -> Prefix {
     key.prefix()
 }
 
-/// Encodes a key.
 pub(crate) fn encode_key(key: KeyRef<'_>) -> Vec<u8> {
     [&key.prefix(), key.key].concat()
 }

@@ -91,7 +91,6 @@ impl Suspects {
         (others.all && self.add_unless(Affected::Everything, is_void)) || new > 0
     }
 
-    /// Removes a partition.
     pub(crate) fn remove(&mut self, partition: PartitionId) {
         if self.all {
             self.partitions.insert(partition)

@@ -40,7 +40,6 @@ pub(crate) struct BatchTerms {
     pub(crate) has_slot: bool,
 }
 
-/// One operation of a batch.
 pub(crate) struct BatchItem {
     pub(crate) key: Key,
     pub(crate) action: BatchAction,

@@ -212,7 +212,6 @@ impl Connection {
         }
     }
 
-    /// Closes the connection.
     pub(crate) fn close(&self) {
         match &self.carrier {
             Carrier::Quic(quic, _) => quic.close(VarInt::from_u32(0), b"done"),
@@ -412,7 +411,6 @@ enum ReadError {
     Frame(FrameError),
 }
 
-/// Reads frames from one stream.
 struct FrameReader {
     stream: RecvStream,
     buffer: BytesMut,

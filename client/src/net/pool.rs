@@ -115,7 +115,6 @@ impl Pool {
         self.insert(&mut self.slots(), connection);
     }
 
-    /// Returns the connection to a node, if there is one.
     pub(crate) fn live(&self, node: NodeId) -> Option<Arc<Connection>> {
         let mut slots = self.slots();
         let slot = slots.get_mut(&node)?;

@@ -74,7 +74,6 @@ impl Problem {
         Self::from(dunlin_front::refusal(status, message))
     }
 
-    /// Creates the problem of an invalid request.
     pub(crate) fn invalid(detail: impl Into<String>) -> Self {
         Self::of(Status::InvalidArgument, detail)
     }

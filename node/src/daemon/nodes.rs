@@ -119,7 +119,6 @@ impl Nodes {
         None
     }
 
-    /// Tells all nodes to stop.
     pub(super) fn stop(&self) {
         self.stop.send_replace(true);
     }

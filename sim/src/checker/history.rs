@@ -244,7 +244,6 @@ pub(crate) struct History {
 }
 
 impl History {
-    /// Creates an empty history.
     pub(crate) fn new() -> Self {
         Self::default()
     }

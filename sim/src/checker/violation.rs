@@ -52,7 +52,6 @@ impl Claim {
 pub(crate) struct Violation {
     /// Number of the key.
     pub(crate) key: u32,
-    /// The claim.
     pub(crate) claim: Claim,
     /// The events that break the claim, in order of invocation.
     pub(crate) window: Vec<Event>,

@@ -49,7 +49,6 @@ impl Watch {
         RUNNING.with_borrow(|running| running.as_ref()?.said.clone())
     }
 
-    /// Waits for a panic.
     pub(super) async fn panicked(&self) -> String {
         poll_fn(|context| {
             RUNNING.with_borrow_mut(|running| match running {

@@ -98,7 +98,6 @@ impl Certificates {
         })
     }
 
-    /// Returns the certificates of a node.
     pub(crate) fn of_node(&self, node: NodeId, address: IpAddr) -> Result<Identity, TlsError> {
         let names = vec![node_name(node), ANY_NODE.to_owned(), address.to_string()];
         let mut params = CertificateParams::new(names)?;

@@ -10,7 +10,6 @@ use dunlin_node_core::{CoordinatorConfig, ReplicaConfig, ScrubSettings};
 use dunlin_protocol::{NodeId, Times, Version};
 use dunlin_storage::Options;
 
-/// The settings of one node.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Settings {
     pub(crate) replicas: u8,

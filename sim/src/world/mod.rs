@@ -279,7 +279,6 @@ impl World {
         self.facts.borrow().overloaded_at
     }
 
-    /// Notes that the test begins now.
     pub(crate) fn begin_test(&self) {
         self.test_began.set(self.now());
     }
@@ -294,7 +293,6 @@ impl World {
         self.ended_at.set(end);
     }
 
-    /// Returns when the test began.
     pub(crate) fn test_began(&self) -> Tick {
         self.test_began.get()
     }

@@ -12,7 +12,6 @@ use crate::site::Site;
 const ASK_AGAIN: Duration = Duration::from_millis(500);
 
 impl World {
-    /// Returns the region of a machine.
     pub(crate) fn region_of(&self, node: usize) -> String {
         let network = self.network.lock();
         let region = network.region_of(Site::Node(node));

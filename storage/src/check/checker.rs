@@ -73,7 +73,6 @@ impl<'a> Checker<'a> {
         Ok(())
     }
 
-    /// Checks a segment.
     pub(crate) fn segment(&mut self, id: SegmentId, file: &dyn DiskFile) -> Result<(), OpenError> {
         let Some(listing) = self.manifest.segments.get(&id) else {
             return Ok(());

@@ -52,7 +52,6 @@ impl Counters {
         }
     }
 
-    /// Counts a read of a key in this partition.
     pub(crate) fn count_read(&self, partition: PartitionId) {
         let OwnLine(reads) = &self.reads[usize::from(partition.0) % self.reads.len()];
         count(reads, 1);

@@ -151,7 +151,6 @@ impl EntryCache {
         self.held * self.chunk_len() + self.buckets.len() * size_of::<Bucket>()
     }
 
-    /// Finds a key.
     #[inline]
     pub(crate) fn find(&mut self, hash: u64, key: &[u8]) -> Option<Cached> {
         let (bucket, way) = self.slot(hash, key)?;

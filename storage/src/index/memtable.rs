@@ -335,7 +335,6 @@ impl Memtable {
         pin
     }
 
-    /// Removes a pin.
     pub(crate) fn unpin(&self, pin: &Arc<Pin>) {
         for mut shard in self.lock_each() {
             shard.pins.retain(|other| !Arc::ptr_eq(other, pin));

@@ -35,7 +35,6 @@ pub(crate) const SEGMENT_HEADER_LEN: usize = 64;
 pub(crate) const SEGMENT_VERSION: u32 = 1;
 const MAGIC: &[u8; 8] = b"DUNLSEG\n";
 
-/// A segment's header.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct SegmentHeader {
     pub(crate) id: SegmentId,

@@ -36,7 +36,6 @@ impl Segments {
         SegmentId(self.next_id.fetch_add(1, Ordering::Relaxed))
     }
 
-    /// The id that the next segment will have.
     pub(crate) fn next_id(&self) -> u64 {
         self.next_id.load(Ordering::Relaxed)
     }

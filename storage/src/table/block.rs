@@ -268,7 +268,6 @@ impl BlockCursor {
         }
     }
 
-    /// Returns a cursor at the first entry.
     pub(crate) fn first(block: Block) -> Result<Self, Malformed> {
         let mut cursor = Self {
             block,

@@ -151,7 +151,6 @@ impl Records {
         partition.map(Some).ok_or_else(invalid)
     }
 
-    /// Takes the next record.
     pub(crate) fn take(&mut self) -> Result<Record, Flaw> {
         self.record().ok_or_else(invalid)
     }

@@ -113,7 +113,6 @@ pub(super) async fn write(client: &Client, entries: &[(&str, &Entry)]) -> Result
     .await
 }
 
-/// Removes the entries of an attempt.
 pub(super) async fn remove(client: &Client, attempt: Stamp) -> Result<(), Error> {
     change(client, |journal, _| {
         journal.retain(|_, it| it.attempt.id != attempt);

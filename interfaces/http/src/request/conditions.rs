@@ -9,7 +9,6 @@ use dunlin_client::{Condition, Stamp};
 
 use crate::problem::{Problem, etag};
 
-/// The conditions of a request.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(crate) struct Conditions {
     matches: Option<Tags>,

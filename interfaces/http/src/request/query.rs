@@ -58,7 +58,6 @@ impl Query {
         })
     }
 
-    /// Takes the consistency level.
     pub(crate) fn level(&mut self) -> Result<Option<Consistency>, Problem> {
         self.parsed("consistency")
     }
@@ -94,7 +93,6 @@ impl Query {
         })
     }
 
-    /// Takes a duration.
     pub(crate) fn duration(&mut self, name: &str) -> Result<Option<Duration>, Problem> {
         self.with(name, |text| {
             parse_duration(text).map_err(|error| error.to_string())

@@ -34,7 +34,6 @@ impl Session {
         }))
     }
 
-    /// Returns the session of a request, if it has one.
     pub(crate) fn of(request: &Extensions) -> Option<&Self> {
         request.get()
     }

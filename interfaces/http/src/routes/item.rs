@@ -200,7 +200,6 @@ impl Item {
         size_of::<Write>() + if brings_value { VALUE_BYTES } else { 0 }
     }
 
-    /// Returns the key.
     pub(super) fn key(&self) -> Result<Bytes, Problem> {
         json::read("key", self.key.clone(), self.key_base64.clone())
     }

@@ -79,7 +79,6 @@ pub async fn create_with_key(
     Ok((token, ends_at))
 }
 
-/// Stores a new invitation.
 async fn store(
     client: &Client,
     secret: &[u8],

@@ -183,7 +183,6 @@ fn timer(at: Tick, number: u64) -> u128 {
 }
 
 impl Dispatch {
-    /// Allocates a new number.
     pub(crate) fn allocate(&mut self, owner: Owner) -> u64 {
         self.newest += 1;
         owner.number(self.newest)

@@ -25,7 +25,6 @@ pub(crate) trait Job {
     /// Handles a reply, or the loss of the connection that it would have come on.
     fn handle_reply(&mut self, _id: RequestId, _reply: Reply, _cx: &mut JobContext<'_, '_>) {}
 
-    /// Handles a timer.
     fn handle_timeout(&mut self, _number: u64, _cx: &mut JobContext<'_, '_>) {}
 
     /// Handles the outcome of an operation that the job has [started](JobContext::start).

@@ -40,7 +40,6 @@ pub(crate) struct Scrubber {
     round: Round,
 }
 
-/// The result of a step.
 pub(crate) struct Step {
     /// Time until the next step.
     pub(crate) pause: Duration,

@@ -64,7 +64,6 @@ pub(super) fn human(bench: &Bench, report: &Report, cpu: &CpuUsed) -> Vec<String
     lines
 }
 
-/// Returns the report as a JSON object.
 pub(super) fn object(bench: &Bench, report: &Report, cpu: &CpuUsed) -> Map<String, Value> {
     let Bench { plan, level, .. } = bench;
     let mut object = done("");

@@ -116,7 +116,6 @@ pub(crate) fn names(nodes: &BTreeSet<NodeId>) -> String {
     or_dash(&named.unwrap_or_default())
 }
 
-/// Formats a lag.
 pub(crate) fn format_lag(millis: Option<u64>) -> String {
     millis.map_or("unknown".to_owned(), |it| time(it) + " ago")
 }

@@ -109,7 +109,6 @@ pub(crate) fn print(plan: &Plan, output: &mut Output) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Returns the plan as JSON.
 pub(crate) fn to_json(plan: &Plan) -> Map<String, Value> {
     let nodes = plan.nodes.iter().map(|load| {
         json!({

@@ -33,7 +33,6 @@ pub(crate) struct Input {
 }
 
 impl Input {
-    /// Opens the source of a value.
     pub(crate) async fn open(common: &Common, source: Source) -> Result<Self, Failure> {
         let (reader, len): (Pin<Box<dyn AsyncRead + Send>>, _) = match source {
             Source::Bytes(bytes) => {

@@ -12,7 +12,6 @@ use crate::key::FullKey;
 #[derive(Clone, Debug)]
 pub struct Found {
     pub(crate) body: Option<Bytes>,
-    /// The key's hash.
     pub(crate) hash: u64,
     /// How many memtables had been frozen then, or `None` if the key is in memory and there is
     /// nothing to hand over.

@@ -368,7 +368,6 @@ impl Below {
 enum Reached {
     /// The step's last key was reached.
     Upto,
-    /// The range ended.
     EndOfRange,
     /// The caller wants no more keys.
     Stop,

@@ -416,7 +416,6 @@ fn note_missing(flight: &Flight, me: NodeId, cx: &mut Context<'_>) {
     }
 }
 
-/// Size of the values in a replica's answer.
 fn value_bytes(answer: &Answer) -> usize {
     match answer {
         Answer::Reply(RegisterReply::View(view) | RegisterReply::Promise(view)) => view.byte_len(),

@@ -31,7 +31,6 @@ pub(crate) struct Caller {
     pub(crate) former: Option<KeyspaceId>,
 }
 
-/// Sends an outcome to a client.
 pub(super) fn send(caller: Caller, outcome: Outcome, cx: &mut Context<'_>) {
     send_body(caller, ReplyBody::Outcome(outcome), cx);
 }

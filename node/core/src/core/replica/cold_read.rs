@@ -485,7 +485,6 @@ fn shown(to: Asker, call: RegisterCall, read: Result<(RegisterReply, Position), 
     }
 }
 
-/// The key of a call.
 pub(crate) fn key_of(call: &RegisterCall) -> KeyRef<'_> {
     KeyRef {
         partition: call.partition,

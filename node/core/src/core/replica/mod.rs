@@ -399,7 +399,6 @@ impl Replica {
     }
 }
 
-/// Builds a refusal.
 pub(crate) fn refuse(status: Status, message: impl Into<String>) -> PeerReplyBody {
     PeerReplyBody::Refused {
         status,

@@ -139,7 +139,6 @@ fn shows_only(body: &PeerReplyBody) -> bool {
     )
 }
 
-/// Size of the values in a reply.
 fn value_bytes(body: &PeerReplyBody) -> usize {
     match body {
         PeerReplyBody::Register(RegisterReply::View(view) | RegisterReply::Promise(view)) => {

@@ -32,7 +32,6 @@ impl Reconfigurer {
         Self::settle_newcomers,
     ];
 
-    /// When the next round is due.
     pub(crate) fn next_round(&self) -> Tick {
         self.round_at
     }

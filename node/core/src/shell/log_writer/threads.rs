@@ -102,7 +102,6 @@ pub(super) fn run_maintenance(engine: &Engine, folder: &Path, shared: &Shared) {
 /// Time between two stores of the scrubber's position.
 const KEEP_SCRUB: Duration = Duration::from_secs(600);
 
-/// Runs the scrubber.
 pub(super) fn run_scrubber(
     settings: ScrubSettings,
     engine: &Engine,

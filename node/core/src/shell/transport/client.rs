@@ -131,7 +131,6 @@ pub(super) async fn serve(shared: Rc<Shared>, connection: quinn::Connection) {
     shared.limits.leave(&client);
 }
 
-/// Serves one stream of a client.
 async fn serve_stream(
     shared: Rc<Shared>,
     client: Rc<Client>,

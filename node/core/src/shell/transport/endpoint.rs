@@ -40,7 +40,6 @@ pub(super) const BYTES_PER_MICRO: u64 = 256;
 /// Maximum number of open streams of a connection.
 pub(super) const MAX_STREAMS: u32 = 8;
 
-/// Creates the endpoint.
 pub(super) fn open(
     socket: Socket,
     tls: &NodeTls,

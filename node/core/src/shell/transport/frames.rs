@@ -64,7 +64,6 @@ pub(super) fn close(connection: &quinn::Connection, status: Status, reason: &str
     );
 }
 
-/// Reads the frames of one stream.
 pub(super) struct FrameReader {
     stream: RecvStream,
     buffer: BytesMut,

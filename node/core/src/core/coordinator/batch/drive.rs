@@ -27,7 +27,6 @@ impl Coordinator {
             .flat_map(move |(number, it)| it.outstanding_at(*number, node))
     }
 
-    /// Handles a replica's reply.
     pub(crate) fn batch_reply(&mut self, id: RequestId, reply: Reply, cx: &mut Context<'_>) {
         let (number, now) = (id.number(), cx.now.tick);
         let bytes = match (&reply, self.batches.get(&number)) {
@@ -62,7 +61,6 @@ impl Coordinator {
         self.advance_batch(number, cx);
     }
 
-    /// Handles a batch's timer.
     pub(crate) fn batch_timeout(&mut self, number: u64, cx: &mut Context<'_>) {
         let Some(flight) = self.batches.get_mut(&number) else {
             return;

@@ -25,7 +25,6 @@ pub(super) struct BatchFlight {
     /// The id of all reads, or of the last write.
     op_id: OpId,
     plans: Vec<Plan>,
-    /// The state of each key of the batch.
     keys: Vec<KeyFlight>,
     /// Number of keys without a result.
     open: usize,

@@ -244,7 +244,6 @@ impl Coordinator {
         self.advance(number, cx);
     }
 
-    /// Handles a scan's timer.
     pub(crate) fn scan_timeout(&mut self, number: u64, cx: &mut Context<'_>) {
         let Some(scan) = self.scans.get_mut(&number) else {
             return;

@@ -108,7 +108,6 @@ impl CatchUp {
         }
     }
 
-    /// Raises the watermarks of some units.
     pub(super) fn raise_watermarks_of(
         &mut self,
         units: impl IntoIterator<Item = Unit>,

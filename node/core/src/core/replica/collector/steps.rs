@@ -23,7 +23,6 @@ const NAMED_COST: Duration = Duration::from_millis(1);
 /// With more changed keys than this, all uploads of their unit are checked.
 const MAX_OWNERS: usize = 32;
 
-/// A step of the collector.
 #[derive(Debug)]
 pub(crate) struct CollectorStep {
     pub(super) task: Task,

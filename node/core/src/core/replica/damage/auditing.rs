@@ -36,7 +36,6 @@ pub(super) struct Progress {
     pub(super) steps: usize,
 }
 
-/// One step of the audit.
 #[derive(Debug)]
 pub(crate) struct AuditStep {
     pub(super) progress: Progress,

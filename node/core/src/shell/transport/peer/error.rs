@@ -64,7 +64,6 @@ impl HandshakeError {
         matches!(told, Some(Status::Ok | Status::ShuttingDown))
     }
 
-    /// Closes the connection with this reason.
     pub(in super::super) fn close(&self, connection: &Connection) {
         match self {
             Self::Refuse(status, sentence) => close(connection, *status, sentence),
