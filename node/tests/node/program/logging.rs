@@ -4,11 +4,10 @@ use std::io::{Read, Write};
 use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixStream;
 use std::process::{Child, Stdio};
-use std::sync::PoisonError;
 
 use rustix::process::{Signal, kill_process};
 
-use super::{Home, STARTING, pid};
+use super::{Home, pid};
 
 /// Returns the reading end of a stream, and its writing end, which takes no more byte.
 fn full() -> (UnixStream, Stdio) {
@@ -41,7 +40,6 @@ const PUT: &str = "--context d/context.toml put a 1 --timeout 30s";
 fn a_node_serves_and_stops_while_its_log_is_not_read() {
     let home = Home::new();
     let dev = home.dev(1);
-    let _ports_stay_free = STARTING.lock().unwrap_or_else(PoisonError::into_inner);
     dev.stop();
     for is_read_at_last in [true, false] {
         let (mut reader, log) = full();
@@ -69,7 +67,6 @@ fn a_node_serves_and_stops_while_its_log_is_not_read() {
 fn dev_serves_and_stops_while_its_output_is_not_read() {
     let home = Home::new();
     let first = home.dev(1);
-    let _ports_stay_free = STARTING.lock().unwrap_or_else(PoisonError::into_inner);
     first.stop();
     let (mut reader, out) = full();
     let mut command = home.program();

@@ -46,12 +46,13 @@ use std::ffi::OsStr;
 use std::io::{BufRead, BufReader, Read, Write};
 use std::path::PathBuf;
 use std::process::{Child, Command, Output, Stdio};
-use std::sync::{Mutex, PoisonError};
+use std::sync::Mutex;
+use std::sync::atomic::{AtomicU32, Ordering};
 
 use rustix::process::{Pid, Signal, kill_process, test_kill_process};
 use serde_json::Value;
 
-/// Held while a cluster starts, because two clusters that look for free ports at the same time
+/// Held while a cluster restarts, because two clusters that look for free ports at the same time
 /// could find the same ones.
 static STARTING: Mutex<()> = Mutex::new(());
 /// How often a test asks for a state before it gives up. Each time takes a process and a request.
@@ -210,16 +211,25 @@ impl Home {
     }
 
     fn dev_with(&self, folder: &str, nodes: usize, options: &[&str]) -> Dev {
-        let _one_at_a_time = STARTING.lock().unwrap_or_else(PoisonError::into_inner);
-        // Another program may take a port after it was found free.
+        let is_new = !self.path(folder).join("dev.toml").exists();
+        let _one_at_a_time = (!is_new).then(|| STARTING.lock());
+        // Another program may have a port, or take it after it was found free.
         for _ in 0..5 {
+            // `auto` would give a new cluster the ports of one that is stopped for a moment.
+            static STARTED: AtomicU32 = AtomicU32::new(0);
+            let slot = (std::process::id() + STARTED.fetch_add(1, Ordering::Relaxed)) % 56;
+            let port = if is_new {
+                (10_000 + slot * 300).to_string()
+            } else {
+                "auto".to_owned()
+            };
             let mut child = self
                 .program()
                 .args([
                     "dev",
                     "--json",
                     "--port",
-                    "auto",
+                    &port,
                     "--data",
                     folder,
                     "--nodes",

@@ -100,11 +100,9 @@ fn the_shell_finds_the_next_dev_cluster() {
     let dev = home.dev(1);
     let mut terminal = Terminal::open(&home, "shell --timeout 1s");
     terminal.await_parts(&[PROMPT]);
-    let ports_stay_free = super::STARTING.lock();
     dev.stop();
     terminal.press("get a\r");
     terminal.await_parts(&["(CONNECT)", PROMPT]);
-    drop(ports_stay_free);
     let dev = home.dev_in("other", 1);
     terminal.press("incr a 5\r");
     terminal.await_parts(&["\n5\r\n", PROMPT]);

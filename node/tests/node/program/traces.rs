@@ -4,15 +4,14 @@ use std::collections::BTreeSet;
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{TcpListener, TcpStream};
 use std::process::Stdio;
-use std::sync::PoisonError;
 use std::sync::mpsc::{Receiver, channel};
 use std::time::Duration;
 
 use dunlin_client::{Client, KeyspaceId, Options, TraceParent, in_trace};
 use serde_json::{Value, json};
 
+use super::Home;
 use super::metrics::scrape;
-use super::{Home, STARTING};
 use crate::transport::run;
 
 const KEY: &str = "a-private-key";
@@ -234,7 +233,6 @@ fn a_compare_and_set_is_traced_across_three_nodes() {
 fn a_collector_that_hangs_costs_only_spans() {
     let home = Home::new();
     let first = home.dev(1);
-    let _ports_stay_free = STARTING.lock().unwrap_or_else(PoisonError::into_inner);
     first.stop();
     let file = home.path("d/n1/config.toml");
     let settings = "\n[tracing]\nqueue_bytes = \"64KiB\"\nshow_keys = true\n";
@@ -286,7 +284,6 @@ fn a_collector_that_hangs_costs_only_spans() {
 fn the_exporter_follows_otlp_and_its_variables() {
     let home = Home::new();
     let first = home.dev(1);
-    let ports_stay_free = STARTING.lock().unwrap_or_else(PoisonError::into_inner);
     let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
     first.stop();
     let url = format!("http://{}", listener.local_addr().expect("bound"));
@@ -305,7 +302,6 @@ fn the_exporter_follows_otlp_and_its_variables() {
     for _ in 0..3 {
         (home.dunlin("--context d/context.toml put k 1 --timeout 30s")).expect(0);
     }
-    drop(ports_stay_free);
     let partial =
         |count, why: &str| json!({"partialSuccess": {"rejectedSpans": count, "errorMessage": why}});
     let responses = [
