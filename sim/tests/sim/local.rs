@@ -14,6 +14,17 @@ fn threads() -> usize {
 
 #[tokio::test]
 async fn a_local_cluster_leaves_nothing_behind() {
+    // Other tests start local clusters too, so this one needs a process of its own.
+    if std::env::var_os("DUNLIN_TEST_AGAIN").is_none() {
+        let mut alone = dunlin_tidy::command(std::env::current_exe().expect("this test"));
+        alone.args(["--exact", "local::a_local_cluster_leaves_nothing_behind"]);
+        let output = alone
+            .env("DUNLIN_TEST_AGAIN", "1")
+            .output()
+            .expect("it runs");
+        let said = String::from_utf8_lossy(&output.stdout);
+        return assert!(said.contains(" 1 passed"), "{said}");
+    }
     dunlin_tidy::deadline();
     let cluster = Local::start(3).expect("it starts");
     let client = cluster.client().await.expect("it answers");
