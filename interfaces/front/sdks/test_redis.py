@@ -4,9 +4,8 @@ import uuid
 from contextlib import closing
 
 import pytest
-from driver import Driver
-
 import redis
+from driver import Driver
 
 
 @pytest.fixture(scope="module", params=["go:go-redis", "go:rueidis", "java:jedis", "java:lettuce"])

@@ -10,9 +10,8 @@ from contextlib import contextmanager
 from typing import Any
 
 import pytest
-from dunlin.testing import Cluster
-
 import redis
+from dunlin.testing import Cluster
 
 HOST = "127.0.0.1"
 

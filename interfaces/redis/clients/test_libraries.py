@@ -9,11 +9,10 @@ from pathlib import Path
 import django
 import limits
 import pytest
+import redis
 from conftest import HOST, failure, port_of, while_a_node_dies
 from django.conf import settings
 from dunlin.testing import Cluster
-
-import redis
 
 HERE = Path(__file__).parent
 TOOLS = Path(os.environ["REDIS_TOOLS"])
