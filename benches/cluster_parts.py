@@ -13,6 +13,7 @@ from functools import partial
 from pathlib import Path
 from statistics import median
 
+import backup
 import batches
 import far_links
 import growth
@@ -22,8 +23,6 @@ import tail
 from dunlin_dev import Cluster
 from peers import output
 from plan import KEYS, Figures, Plan, cells, row
-
-import backup
 
 # The words of `dunlin bench`, and the number of clients.
 WORKLOADS = [
