@@ -234,8 +234,8 @@ fn check_parts(
     }
 }
 
-/// Looks for what would make [`Opened::open`] fail, as far as the node's small files tell. Writes
-/// nothing, and the node may run meanwhile. Returns `None` if the directory is new.
+/// Looks for what would keep a node from starting, as far as its small files tell. Writes nothing,
+/// and the node may run meanwhile. Returns `None` if the directory is new.
 pub fn inspect(config: &Config, disk: &dyn Disk) -> Result<Option<Identity>, ServeError> {
     let node = config.id;
     let identity = Identity::load_upto(disk, config.network.newest_version)?;
