@@ -71,17 +71,13 @@ impl Operator {
         let (journal, world) = (&self.journal, self.world());
         let (mut versions, mut looked) = (BTreeMap::new(), journal.now());
         while journal.acted.borrow().len() == 1 {
+            if (journal.facts.borrow()).has_upheaval(&(looked..journal.now())) {
+                versions.clear();
+            }
             for probe in world.machines.iter().filter_map(|machine| machine.probe()) {
                 let Some((topology, version)) = probe.topology().zip(probe.version()) else {
                     continue;
                 };
-                if journal
-                    .facts
-                    .borrow()
-                    .has_upheaval(&(looked..journal.now()))
-                {
-                    versions.clear();
-                }
                 let epoch = topology.epoch;
                 let seen = *versions.entry(epoch).or_insert(version);
                 assert_eq!(seen, version, "epoch {epoch} has two versions");
