@@ -253,7 +253,7 @@ impl Core {
         self.session().draw(NodeId(0), now).unwrap_or(OpId::ZERO)
     }
 
-    /// Generates the id of an upload. It is as unique as that of an operation.
+    /// Generates an upload id, which is as unique as an operation id.
     pub(crate) fn new_upload_id(&self) -> UploadId {
         let random = SplitMix::new(self.seed.fetch_add(1, Ordering::Relaxed)).draw();
         UploadId(self.draw_op_id().to_bits() ^ u128::from(random))

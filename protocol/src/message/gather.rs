@@ -39,7 +39,7 @@ impl Direction {
         }
     }
 
-    /// Returns the cursor after a key, or that of the beginning.
+    /// Returns the cursor after a key, or the initial cursor.
     pub fn cursor(self, after: Option<Key>) -> ScanCursor {
         ScanCursor {
             partition: self.mark(),

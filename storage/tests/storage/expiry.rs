@@ -1,4 +1,4 @@
-//! Expired values are found cheaply, and their space is freed, like that of forgotten keys.
+//! Expired values are found cheaply, and free their space as forgotten keys do.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -83,7 +83,7 @@ pub fn install_authorities(files: &TlsSection, ca_pem: &str) -> io::Result<()> {
 /// Reads the certificates of a running node now, and again each time that `wake` returns.
 ///
 /// New certificates are used for new connections. If they cannot be used, the old ones stay. Also
-/// warns once a day if the certificate expires soon or has expired. `expiry` is that of the
+/// warns once a day if the certificate expires soon or has expired. `expiry` belongs to the
 /// certificate with which the node started, which may expire before the first read.
 pub async fn follow_certificates(
     config: &Config,

@@ -1,4 +1,4 @@
-//! Runs the tests in `python/` against the binary: those of the package, and those of the console
+//! Runs the tests in `python/` against the binary: the package's tests, and the console's tests
 //! in a browser.
 
 use std::fs;

@@ -56,7 +56,7 @@ pub(in crate::trial) struct Layout {
 }
 
 impl Layout {
-    /// Generates a layout. That of a long trial has three nodes with data. If nodes may be lost,
+    /// Generates a layout. A long trial has three nodes with data. If nodes may be lost,
     /// more layouts split evenly: half of the replicas is the boundary of a quorum.
     pub(super) fn new(has_regions: bool, is_long: bool, parts: Parts, random: &mut Random) -> Self {
         let mut names = REGIONS;

@@ -12,7 +12,7 @@
 //! reserve, and one piece of a compaction. It does not cover the digests then: they take the space
 //! of the old ones, which a flush on a full disk removes first.
 //!
-//! A tombstone takes space before it frees any. That of a value in a table frees it only when
+//! A tombstone takes space before it frees any. For a value in a table, it frees space only when
 //! compactions have brought the two together, and that of an absent key never does. So while the
 //! reserve is short, the first kind waits for maintenance, and the second is refused.
 

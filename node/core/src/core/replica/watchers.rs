@@ -64,7 +64,7 @@ impl Watchers {
         }
     }
 
-    /// Returns those of the partitions that have changed after a position of this life.
+    /// Returns the given partitions that have changed after a position of this life.
     pub(super) fn changed(
         &self,
         keyspace: KeyspaceId,

@@ -7,7 +7,7 @@
 //! the [`Rights`] of the client.
 //!
 //! The CA may vouch for another one, which then issues certificates, too. Whoever shows such a
-//! certificate also shows that of the CA between.
+//! certificate also shows the intermediate CA's certificate.
 
 mod authority;
 mod expiry;

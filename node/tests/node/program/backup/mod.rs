@@ -122,7 +122,7 @@ fn the_runbooks_undo_a_delete_and_bring_a_lost_cluster_back_on_fewer_nodes() {
     let metric = "dunlin_backup_follows{node=\"1\",keyspace=\"films\"} 1";
     assert!(scrape(&home, 0).contains(metric));
 
-    // This run runs beside those of `--follow`, and has all writes so far.
+    // This backup runs beside the `--follow` runs, and has all writes so far.
     let last = operator
         .run("dunlin backup create s3://backups/shop --json", 0)
         .json();

@@ -114,7 +114,7 @@ impl CatchUp {
         cx: &mut Context<'_>,
     ) {
         // The record that has replaced a pending proposal may not be durable yet. So this node's
-        // own time is that of a cover, too.
+        // own time comes from a cover, too.
         let (unsettled, settled_upto) = &self.own;
         let (suspects, slack) = (cx.replica.engine().suspect_partitions(), self.slack());
         for unit in units {
