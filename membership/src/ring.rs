@@ -46,8 +46,8 @@ impl HashRing {
     /// cheap to find, and the last of many are not.
     ///
     /// The first one owns the next virtual node after the partition's hash. Each further one is
-    /// found from another hash, so a member shares its partitions with many others and not only
-    /// with its neighbours.
+    /// found from another hash, so the partitions of a member that leaves go to many others and not
+    /// only to its neighbours.
     pub fn order(&self, partition: PartitionId) -> impl Iterator<Item = NodeId> + '_ {
         let members = self.0.replicas(Point::Partition(partition));
         members.filter_map(Point::member)

@@ -1,13 +1,13 @@
 //! The steps that even out a [`Draft`]: first the replicas by quota, then the primaries by
 //! replicas.
 //!
-//! The hash ring chooses the replicas that go straight from a node with too much to one with too
-//! little. The few that are left move along shortest paths through other nodes. These are
-//! augmenting paths, as in a network flow. The rule for zones and hosts is a tree of bounds, so
-//! such paths exist until every node has its quota.
+//! Most replicas go straight from a node with too much to one with too little. The rest move along
+//! shortest paths through other nodes. These are augmenting paths, as in a network flow. The rule
+//! for zones and hosts is a tree of bounds, so such paths exist until every node has its quota.
 
 use std::collections::VecDeque;
 
+use super::copysets::smallest_first;
 use super::draft::Draft;
 
 /// The move of a partition from one node to another.
@@ -23,7 +23,7 @@ struct Step {
 pub(super) fn balance_loads(draft: &mut Draft) {
     let nodes = draft.loads.len();
     for is_free in [true, false] {
-        follow_ring(draft, is_free);
+        move_directly(draft, is_free);
         let mut held: Vec<Vec<usize>> = vec![Vec::new(); nodes];
         for (partition, list) in draft.lists.iter().enumerate() {
             if !is_free || draft.is_changed(partition) {
@@ -46,50 +46,48 @@ pub(super) fn balance_loads(draft: &mut Draft) {
 
 /// Moves replicas straight from nodes over their quota to nodes below it. If the moves must be
 /// free, nothing has to be copied for them.
-///
-/// Each round looks twice as far into the partitions' orders. So a node first takes the partitions
-/// that prefer it most.
-fn follow_ring(draft: &mut Draft, is_free: bool) {
-    let mut open: Vec<usize> = (0..draft.lists.len())
-        .filter(|partition| !is_free || draft.is_changed(*partition))
-        .collect();
-    let mut depth = draft.spread.replicas;
-    loop {
-        open.retain(|&partition| {
-            while let Some(step) = ring_step(draft, partition, depth, is_free) {
-                draft.replace(partition, step.from, step.to);
-            }
-            draft.lists[partition].iter().any(|n| draft.is_over(*n))
-        });
-        if open.is_empty() || depth >= draft.loads.len() {
-            return;
+fn move_directly(draft: &mut Draft, is_free: bool) {
+    let mut short: Vec<usize> = (0..draft.loads.len()).collect();
+    short.retain(|node| draft.is_short(*node));
+    for partition in smallest_first(draft) {
+        if is_free && !draft.is_changed(partition) {
+            continue;
         }
-        depth *= 2;
+        while let Some(step) = direct_step(draft, partition, &short, is_free) {
+            draft.replace(partition, step.from, step.to);
+            short.retain(|node| draft.is_short(*node));
+        }
     }
 }
 
-/// Returns the move of a partition to the first node with capacity among the first `depth` of its
-/// order. Of the replicas that are over their quota, the last one in the order gives its place up.
-fn ring_step(draft: &Draft, partition: usize, depth: usize, is_free: bool) -> Option<Step> {
+/// Returns the move of a partition to the first `short` node of its order on the ring. Of the
+/// replicas that are over their quota, the last one in the order gives its place up.
+fn direct_step(draft: &Draft, partition: usize, short: &[usize], is_free: bool) -> Option<Step> {
     let over = || draft.lists[partition].iter().filter(|n| draft.is_over(**n));
     over().next()?;
-    let takers = draft.order(partition).take(depth);
-    takers.filter(|to| draft.is_short(*to)).find_map(|to| {
-        let can_give = |from: &usize| {
+    let givers = |to: usize| {
+        over().copied().filter(move |from| {
             (!is_free || draft.moves_freely(partition, *from, to))
                 && draft.can_replace(partition, *from, to)
-        };
-        let mut givers: Vec<usize> = over().copied().filter(can_give).collect();
-        let mut order = draft.order(partition);
-        while givers.len() > 1 {
-            let stays = order.next()?;
-            givers.retain(|giver| *giver != stays);
-        }
-        givers.pop().map(|from| Step {
-            partition,
-            from,
-            to,
         })
+    };
+    let can_take = |to: &usize| draft.is_short(*to) && givers(*to).next().is_some();
+    // The ring is slow to reach a given node, so it is asked only if there is a choice.
+    let mut takers = short.iter().copied().filter(can_take);
+    let to = match (takers.next()?, takers.next()) {
+        (only, None) => only,
+        _ => draft.order(partition).find(can_take)?,
+    };
+    let mut givers: Vec<usize> = givers(to).collect();
+    let mut order = draft.order(partition);
+    while givers.len() > 1 {
+        let stays = order.next()?;
+        givers.retain(|giver| *giver != stays);
+    }
+    givers.pop().map(|from| Step {
+        partition,
+        from,
+        to,
     })
 }
 

@@ -125,6 +125,11 @@ impl Draft {
         self.spread.admits(after)
     }
 
+    /// Whether none of the nodes holds anything at present.
+    pub(super) fn is_first(&self) -> bool {
+        self.present.iter().all(Vec::is_empty)
+    }
+
     /// Whether other nodes hold a partition than at present.
     pub(super) fn is_changed(&self, partition: usize) -> bool {
         let (list, present) = (&self.lists[partition], &self.present[partition]);

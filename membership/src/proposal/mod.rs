@@ -3,10 +3,12 @@
 //! `regions.rs` says how many replicas each region gets. Within a region, a proposal starts from
 //! the present assignment. A [`Draft`] keeps what the rule for zones and
 //! hosts (`spread.rs`) allows, and fills the free places in the order of the hash ring. Then
-//! `balance.rs` evens out how much each node holds, again by the ring where it has a choice. A
-//! proposal changes nothing by itself: members hold what the topology says.
+//! `balance.rs` evens out how much each node holds, again by the ring where it has a choice.
+//! `copysets.rs` limits the peers of each node. A proposal changes nothing by itself: members hold
+//! what the topology says.
 
 mod balance;
+mod copysets;
 mod draft;
 mod plan;
 mod regions;
@@ -45,6 +47,7 @@ pub enum ProposalError {
 /// - Within these rules, each member holds its share by weight, rounded. And each is the primary,
 ///   the first in the list, of its part of what it holds.
 /// - As little moves as possible. A member that comes for one that goes gets its partitions.
+/// - A first assignment has few copysets, and a change moves the smallest copysets first.
 /// - Where these rules leave a choice, the partition's order on the [`HashRing`](crate::HashRing)
 ///   decides: the first member with capacity fills a free place, and the last one gives a place up.
 ///
@@ -108,6 +111,9 @@ fn within_region(
 ) -> Vec<Vec<NodeId>> {
     let mut draft = Draft::new(nodes, replicas, partitions, present);
     balance_loads(&mut draft);
+    if draft.is_first() {
+        copysets::regroup(&mut draft);
+    }
     balance_primaries(&mut draft);
     debug_assert_eq!(draft.loads, draft.quotas, "every member holds its share");
     debug_assert!(

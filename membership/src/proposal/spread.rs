@@ -99,6 +99,16 @@ impl Spread {
         }
     }
 
+    /// Returns the number of zones.
+    pub(super) fn zones(&self) -> usize {
+        self.zones.len()
+    }
+
+    /// Returns the zone of a node, and its host within the zone.
+    pub(super) fn place(&self, node: usize) -> (usize, usize) {
+        self.places[node]
+    }
+
     /// Whether these nodes may hold a partition together, perhaps with others.
     pub(super) fn admits(&self, list: &[usize]) -> bool {
         let place = |at: usize| self.places[list[at]];

@@ -1,4 +1,5 @@
 mod changes;
+mod copysets;
 mod ring;
 
 use std::collections::BTreeMap;
@@ -132,9 +133,9 @@ fn proposals_are_the_same_on_every_platform() {
 
 const GOLDEN: [&str; 4] = [
     "ae6a8c1f08d505f3",
-    "66466a7c883f3349",
-    "4868d762e3ce5af4",
-    "f26e81265586c306",
+    "b86149e78ee6bcc7",
+    "645bd59e70aa4b13",
+    "a30f828e29524844",
 ];
 
 #[test]
@@ -214,20 +215,6 @@ fn equal_names_in_two_regions_are_two_zones() {
     members[1].region = "us".into();
     let lists = first(8, &members, 4);
     check_apart(&members, 4, &lists);
-}
-
-#[test]
-fn any_two_members_have_partitions_in_common() {
-    let members = members(10, 10);
-    let lists = first(12, &members, 3);
-    for a in 1..=10 {
-        for b in 1..a {
-            let both = |list: &&Vec<NodeId>| list.contains(&NodeId(a)) && list.contains(&NodeId(b));
-            // 4,096 x 3 pairs of replicas are spread over 45 pairs of members.
-            let common = lists.iter().filter(both).count();
-            assert!((200..350).contains(&common), "{a} and {b}: {common}");
-        }
-    }
 }
 
 #[test]

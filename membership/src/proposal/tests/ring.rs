@@ -3,24 +3,12 @@
 use dunlin_protocol::PartitionId;
 
 use super::*;
-use crate::{HashRing, rebuilders};
+use crate::HashRing;
 
 /// Returns where a member stands in a partition's order.
 fn rank(ring: &HashRing, partition: PartitionId, node: NodeId) -> usize {
     let rank = ring.order(partition).position(|other| other == node);
     rank.expect("it is on the ring")
-}
-
-#[test]
-fn first_placement_follows_the_ring() {
-    let members = members(12, 1);
-    let (ring, lists) = (HashRing::new(&members), first(12, &members, 3));
-    let partitions = bits(12).all().zip(&lists);
-    let replicas = partitions.flat_map(|(p, list)| list.iter().map(move |node| (p, *node)));
-    let preferred = replicas.filter(|(p, node)| rank(&ring, *p, *node) < 3);
-    // By chance it would be a quarter. The others make way for the members' shares.
-    let preferred = preferred.count();
-    assert!(preferred * 10 >= 3 * 4096 * 9, "{preferred}");
 }
 
 #[test]
@@ -42,7 +30,7 @@ fn first_member_with_capacity_fills_a_free_place() {
 }
 
 #[test]
-fn last_member_gives_its_place_to_one_that_the_partition_prefers() {
+fn last_member_gives_its_place_up() {
     let members = members(13, 1);
     let old = first(12, &members[..12], 3);
     let new = propose(bits(12), &members, 3, &old).expect("proposed");
@@ -50,22 +38,15 @@ fn last_member_gives_its_place_to_one_that_the_partition_prefers() {
     let follows = |step: &&Move| {
         let rank = |node: &NodeId| rank(&ring, step.partition, *node);
         let held = old[usize::from(step.partition.0)].iter().copied();
-        rank(&NodeId(13)) < 3 && held.max_by_key(rank) == step.from
+        held.max_by_key(rank) == step.from
     };
-    // By chance it would be one in thirteen.
+    // By chance it would be a third.
     let follow = moves.iter().filter(follows).count();
     assert!(
         follow * 10 >= moves.len() * 7,
         "{follow} of {}",
         moves.len()
     );
-}
-
-#[test]
-fn most_members_of_other_zones_share_the_rebuilding_of_one() {
-    let lists = first(12, &members(100, 5), 3);
-    let least = rebuilders(&lists).into_values().min();
-    assert!(least >= Some(60), "{least:?} of 80");
 }
 
 /// The partitions of `dunlin dev --nodes 7 --zones a,b,c,d`, as commit 2bbb64f placed them without
