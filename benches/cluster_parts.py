@@ -109,8 +109,9 @@ def own(plan: Plan) -> Figures:
             native = partial(plan.rate, cluster, work)
             name = f"{work}: HTTP to one node, and the native protocol"
             rows.append(plan.in_turns(name, partial(http, work.upper()), native))
-            name = f"native {work}: with `--auto-batch`, and without"
-            rows.append(plan.in_turns(name, partial(native, "--auto-batch"), native))
+            name = f"native {work}: with `--auto-batch`, and with `--no-auto-batch`"
+            singly = partial(native, "--no-auto-batch")
+            rows.append(plan.in_turns(name, partial(native, "--auto-batch"), singly))
         name = "HTTP: get, and `/healthz`, which does nothing"
         rows.append(plan.in_turns(name, partial(http, "GET"), partial(http, "GET", "/healthz")))
         cluster.ask("put", "bench:v:0000000000000000", "v" * 100)

@@ -137,7 +137,8 @@ class Nodes:
 
 
 def keys_of(work: str, of_cas: int) -> list[object]:
-    return ["--keys", of_cas if work == "cas" else KEYS, *(["--stored"] if work == "get" else [])]
+    of_get = ["--stored", "--no-auto-batch"] if work == "get" else []
+    return ["--keys", of_cas if work == "cas" else KEYS, *of_get]
 
 
 @contextmanager

@@ -1,6 +1,6 @@
 //! Turns single operations that begin at the same moment into batches.
 
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU8, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
@@ -9,7 +9,7 @@ use dunlin_protocol::{
     Action, KeyspaceId, Level, LoadClass, Mark, Millis, OpId, Operation, RequestOptions, Stamp,
     Tick, Ticket, Topology, Version,
 };
-use tokio::sync::oneshot;
+use tokio::sync::{Notify, oneshot};
 
 use super::{BatchItem, BatchTerms, Core, ItemAttempt};
 use crate::task::boxed;
@@ -21,15 +21,44 @@ const MIN_TIMEOUT: Duration = Duration::from_secs(1);
 const SLOW: Duration = Duration::from_millis(50);
 /// How long operations go singly after a batch was slow, or left over a quarter of its keys open.
 const PAUSE: Duration = Duration::from_secs(1);
+/// With this many gets or writes in flight, a client counts as busy.
+const BUSY: usize = 16;
+/// A busy client's batch waits at most this long for more operations.
+const GATHER: Duration = Duration::from_millis(2);
+
+/// Which single operations are batched.
+#[derive(Clone, Copy)]
+pub(crate) enum AutoBatching {
+    /// The gets of a busy client. This is the default.
+    BusyGets,
+    All,
+    None,
+}
 
 /// The batches that still take operations.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct AutoBatches {
-    /// The tick from which operations are batched, which is the last one unless that is enabled.
+    /// An [`AutoBatching`].
+    mode: AtomicU8,
+    /// The tick from which operations are batched.
     from: AtomicU64,
+    /// For gets, and for writes.
+    lanes: [Lane; 2],
     /// Each batch belongs to the task that will send it.
     open: Mutex<Vec<Weak<Mutex<Option<OpenBatch>>>>>,
 }
+
+#[derive(Debug, Default)]
+struct Lane {
+    /// The operations in flight that a batch could carry.
+    in_flight: AtomicUsize,
+    /// How many of them wait in open batches.
+    gathered: AtomicUsize,
+    ready: Notify,
+}
+
+/// Counts an operation as in flight.
+pub(super) struct Counted<'a>(&'a Lane);
 
 struct OpenBatch {
     keyspace: KeyspaceId,
@@ -40,30 +69,51 @@ struct OpenBatch {
     members: Vec<(BatchItem, oneshot::Sender<ItemAttempt>)>,
 }
 
-impl Default for AutoBatches {
-    fn default() -> Self {
-        Self {
-            from: AtomicU64::new(u64::MAX),
-            open: Mutex::default(),
+impl Lane {
+    /// Whether the open batches should be sent. A quarter of the operations makes them large, and
+    /// leaves enough others to keep the cluster busy.
+    fn is_ready(&self) -> bool {
+        let in_flight = self.in_flight.load(Ordering::SeqCst);
+        let enough = (in_flight / 4).min(Batch::MAX_KEYS);
+        in_flight < BUSY || self.gathered.load(Ordering::SeqCst) >= enough
+    }
+
+    fn wake_if_ready(&self) {
+        if self.gathered.load(Ordering::SeqCst) > 0 && self.is_ready() {
+            self.ready.notify_waiters();
         }
     }
 }
 
+impl Drop for Counted<'_> {
+    fn drop(&mut self) {
+        self.0.in_flight.fetch_sub(1, Ordering::SeqCst);
+        self.0.wake_if_ready();
+    }
+}
+
 impl Core {
-    pub(crate) fn enable_auto_batching(&self) {
-        self.auto_batches.from.store(0, Ordering::Relaxed);
+    pub(crate) fn set_auto_batching(&self, mode: AutoBatching) {
+        self.auto_batches.mode.store(mode as u8, Ordering::Relaxed);
     }
 
     /// Lets a batch make the first attempt of an operation, if it can. Returns the topology of that
-    /// attempt, and its future result.
-    pub(super) fn join_batch(
-        self: &Arc<Self>,
+    /// attempt, and its future result. The caller keeps `counted` until the operation ends.
+    pub(super) fn join_batch<'a>(
+        self: &'a Arc<Self>,
         operation: &Operation,
         options: RequestOptions,
         (now, timeout): (Tick, Duration),
         expires_at: Option<Millis>,
+        counted: &mut Option<Counted<'a>>,
     ) -> Option<(Arc<Topology>, impl Future<Output = ItemAttempt> + use<>)> {
-        if now.0 < self.auto_batches.from.load(Ordering::Relaxed) || timeout < MIN_TIMEOUT {
+        let (batches, is_write) = (&self.auto_batches, operation.action.is_write());
+        let mode = batches.mode.load(Ordering::Relaxed);
+        let takes_all = mode == AutoBatching::All as u8;
+        if !(takes_all || !is_write && mode == AutoBatching::BusyGets as u8)
+            || now.0 < batches.from.load(Ordering::Relaxed)
+            || timeout < MIN_TIMEOUT
+        {
             return None;
         }
         let action = batch_action(operation, &options)?;
@@ -81,6 +131,12 @@ impl Core {
         {
             return None;
         }
+        let lane = &batches.lanes[usize::from(is_write)];
+        let in_flight = lane.in_flight.fetch_add(1, Ordering::SeqCst) + 1;
+        *counted = Some(Counted(lane));
+        if !takes_all && in_flight < BUSY {
+            return None;
+        }
         let (sender, attempt) = oneshot::channel();
         let item = BatchItem {
             key: operation.key.clone(),
@@ -96,6 +152,7 @@ impl Core {
             now + timeout,
             (item, sender),
         )?;
+        lane.wake_if_ready();
         // Only the end of its runtime stops the batch's task.
         let abandoned = |_| ItemAttempt::unsent_as(BatchResult::Unknown);
         Some((topology.clone(), async move {
@@ -113,10 +170,12 @@ impl Core {
         deadline: Tick,
         member: (BatchItem, oneshot::Sender<ItemAttempt>),
     ) -> Option<()> {
+        let is_write = member.0.action.is_write();
+        let gathered = &self.auto_batches.lanes[usize::from(is_write)].gathered;
         let is_alike = |it: &&mut OpenBatch| {
             (it.keyspace, it.options) == (keyspace, options)
                 && Arc::ptr_eq(&it.topology, topology)
-                && it.members[0].0.action.is_write() == member.0.action.is_write()
+                && it.members[0].0.action.is_write() == is_write
                 && it.members.len() < Batch::MAX_KEYS
         };
         let mut open = lock(&self.auto_batches.open);
@@ -127,6 +186,7 @@ impl Core {
                 }
                 batch.deadline = batch.deadline.min(deadline);
                 batch.members.push(member);
+                gathered.fetch_add(1, Ordering::SeqCst);
                 return Some(());
             }
         }
@@ -139,18 +199,25 @@ impl Core {
             members,
         };
         let batch = Arc::new(Mutex::new(Some(batch)));
+        gathered.fetch_add(1, Ordering::SeqCst);
         open.retain(|it| it.strong_count() > 0);
         open.push(Arc::downgrade(&batch));
         drop(open);
         // The tasks that are ready now run first, and may join.
-        tokio::spawn(boxed(self.clone().send_open(batch)));
+        tokio::spawn(boxed(self.clone().send_open(batch, is_write)));
         Some(())
     }
 
-    async fn send_open(self: Arc<Self>, shared: Arc<Mutex<Option<OpenBatch>>>) {
+    async fn send_open(self: Arc<Self>, shared: Arc<Mutex<Option<OpenBatch>>>, is_write: bool) {
+        let lane = &self.auto_batches.lanes[usize::from(is_write)];
+        let ready = lane.ready.notified();
+        if !lane.is_ready() {
+            let _ = tokio::time::timeout(GATHER, ready).await;
+        }
         let batch = lock(&shared).take().expect("only this task takes it");
         drop(shared);
-        let is_write = batch.members[0].0.action.is_write();
+        lane.gathered
+            .fetch_sub(batch.members.len(), Ordering::SeqCst);
         let class = LoadClass::of(batch.keyspace, is_write, batch.options.consistency);
         let entry = class
             .filter(|_| batch.members.len() > 1)

@@ -274,6 +274,8 @@ impl Link {
                         is_connected = true;
                         if cluster.has_auto_batching {
                             client.enable_auto_batching();
+                        } else {
+                            client.disable_auto_batching();
                         }
                         self.place(&client);
                         self.set(Ok(client));

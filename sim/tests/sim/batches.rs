@@ -103,6 +103,30 @@ async fn batching(client: Client) -> Result<Client, dunlin_client::Error> {
 }
 
 #[test]
+fn only_gets_of_a_busy_client_are_batched_by_default() {
+    Cluster::new(3).seeds(0..1).run(async |net| {
+        let client = net.client().await?;
+        let (_, is_batched) = at_once((0..64).map(|n| client.put(n, n.to_string()))).await;
+        assert!(!is_batched);
+        net.sleep(Duration::from_secs(1)).await;
+        assert!(!at_once((0..15).map(|n| client.get(n))).await.1);
+        let (found, is_batched) = at_once((0..64).map(|n| client.get(n))).await;
+        assert!(is_batched);
+        for (n, found) in found.into_iter().enumerate() {
+            assert_eq!(found?.ok_or("a value is missing")?.text()?, n.to_string());
+        }
+        // Gets that are dropped no longer count as in flight.
+        let dropped = at_once((0..64).map(|n| client.get(n)));
+        assert!(tokio::time::timeout(Duration::ZERO, dropped).await.is_err());
+        net.sleep(Duration::from_secs(1)).await;
+        assert!(!at_once((0..15).map(|n| client.get(n))).await.1);
+        client.disable_auto_batching();
+        assert!(!at_once((0..64).map(|n| client.get(n))).await.1);
+        Ok(())
+    });
+}
+
+#[test]
 fn concurrent_requests_share_a_batch_and_keep_their_results() {
     Cluster::new(3).seeds(0..1).run(async |net| {
         let client = batching(net.client().await?).await?;

@@ -22,6 +22,7 @@ use futures_core::Stream;
 use self::window::{Ended, SINGLE_WEIGHT, Window};
 use super::{GetStream, ResponseFuture, Write, Written};
 use crate::client::Client;
+use crate::core::AutoBatching;
 use crate::error::Error;
 use crate::task::boxed;
 use crate::value::found::Found;
@@ -29,17 +30,23 @@ use crate::value::{IntoBytes, ValueError};
 
 impl Client {
     /// Sends single gets, plain puts and deletes in batches if they begin at the same moment, like
-    /// automatic pipelining in Redis clients. This holds for all clones of the client, and works
-    /// best on a single-threaded runtime.
+    /// automatic pipelining in Redis clients. This holds for all clones of the client. By default,
+    /// only gets are batched, and only while 16 or more are in flight.
     ///
-    /// No request waits for a batch to fill, and each keeps its guarantees and its own result. But
-    /// it waits for the slowest key of its batch, so batching pauses for a second after a batch
-    /// has taken 50 ms, or has needed second attempts for over a quarter of its keys.
+    /// With that many in flight, a batch waits up to 2 ms to collect a quarter of them. Each
+    /// request keeps its guarantees and its own result. But it waits for the slowest key of its
+    /// batch, so batching pauses for a second after a batch has taken 50 ms, or has needed second
+    /// attempts for over a quarter of its keys.
     ///
     /// Requests go singly if they cross regions, or have a receipt, a trace, or a timeout below a
     /// second.
     pub fn enable_auto_batching(&self) {
-        self.core.enable_auto_batching();
+        self.core.set_auto_batching(AutoBatching::All);
+    }
+
+    /// Turns [automatic batching](Self::enable_auto_batching) off for all clones, even for gets.
+    pub fn disable_auto_batching(&self) {
+        self.core.set_auto_batching(AutoBatching::None);
     }
 }
 

@@ -77,9 +77,12 @@ pub(crate) struct RawBench {
     /// With put, get or serial: send this many keys together, and count each as an operation
     #[arg(long, value_name = "N", conflicts_with = "rate")]
     batch: Option<usize>,
-    /// Batch the requests that clients send at the same moment, as the HTTP server does
+    /// Batch concurrent writes as well as gets, as the HTTP server does
     #[arg(long, conflicts_with = "batch")]
     auto_batch: bool,
+    /// Send every request singly, even concurrent gets
+    #[arg(long, conflicts_with_all = ["batch", "auto_batch"])]
+    no_auto_batch: bool,
     /// Target throughput of all clients together, in requests per second
     #[arg(long, value_name = "N")]
     rate: Option<u32>,
@@ -131,6 +134,7 @@ pub(crate) struct Bench {
     /// Number of keys that a client sends together.
     batch: usize,
     is_auto_batched: bool,
+    is_unbatched: bool,
 }
 
 /// Default number of clients with `--rate`. There must be enough to send requests that are due
@@ -239,6 +243,7 @@ impl TryFrom<RawBench> for Bench {
             is_stored: raw.stored,
             batch,
             is_auto_batched: raw.auto_batch,
+            is_unbatched: raw.no_auto_batch,
         })
     }
 }
@@ -258,6 +263,8 @@ async fn measure(
 ) -> Result<(), Failure> {
     if bench.is_auto_batched {
         client.enable_auto_batching();
+    } else if bench.is_unbatched {
+        client.disable_auto_batching();
     }
     if bench.picks_seed {
         // It is short enough to type, and every reader of JSON keeps its digits.
