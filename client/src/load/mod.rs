@@ -11,6 +11,7 @@
 //! measures: two clock reads, two uncontended locks and one key per operation.
 
 mod family;
+mod inserts;
 mod latencies;
 mod meter;
 mod pace;
@@ -24,9 +25,11 @@ mod traffic;
 
 #[cfg(test)]
 mod tests;
+#[cfg(test)]
+mod ycsb_tests;
 
-pub use pattern::{Distribution, Mix, Pattern};
+pub use pattern::{Distribution, Mix, Pattern, YCSB};
 pub use plan::{InvalidPlan, Plan, Workload};
 pub use report::{Latency, Progress, Report, Series};
 pub use run::{Load, PrepareError};
-pub use store::{Failed, Request, Store};
+pub use store::{Failed, Request, Store, sorted_scan};

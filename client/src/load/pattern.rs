@@ -3,12 +3,32 @@
 use rand::{Rng, RngExt};
 use rand_distr::Zipf;
 
-use super::plan::Plan;
+use super::plan::{Plan, Workload};
 
 /// The exponent of YCSB's Zipfian distribution (Cooper et al. 2010).
 const SKEW: f64 = 0.99;
 /// A prime above every number of keys. So a product with it maps the ranks to the keys one to one.
 const SCATTER: u128 = 0x9e37_79b9_7f4a_7c55;
+
+/// YCSB's core workloads, with their names on the command line.
+pub const YCSB: &[(&str, Workload, Pattern)] = {
+    use Distribution::{Latest, Zipfian};
+    const fn of(mix: Mix, distribution: Distribution) -> Pattern {
+        Pattern {
+            distribution,
+            mix,
+            stored: 0,
+        }
+    }
+    &[
+        ("ycsb-a", Workload::Mixed, of(Mix::A, Zipfian)),
+        ("ycsb-b", Workload::Mixed, of(Mix::B, Zipfian)),
+        ("ycsb-c", Workload::Get, of(Mix::A, Zipfian)),
+        ("ycsb-d", Workload::Mixed, of(Mix::D, Latest)),
+        ("ycsb-e", Workload::Mixed, of(Mix::E, Zipfian)),
+        ("ycsb-f", Workload::Mixed, of(Mix::F, Zipfian)),
+    ]
+};
 
 /// What a [`Plan`] leaves open. The default has uniform keys, and as many reads as writes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -16,7 +36,7 @@ const SCATTER: u128 = 0x9e37_79b9_7f4a_7c55;
 pub struct Pattern {
     /// How often each key is used. Compare-and-set takes its keys in turn instead.
     pub distribution: Distribution,
-    /// The operations of [`Workload::Mixed`](super::Workload::Mixed).
+    /// The operations of [`Workload::Mixed`].
     pub mix: Mix,
     /// How many of the keys are stored already. [`Load::prepare`](super::Load::prepare) stores
     /// the others, and all keys of compare-and-set.
@@ -33,10 +53,11 @@ pub enum Distribution {
     /// The key of rank r has a share in proportion to 1 / r^0.99. The seed scatters the ranks over
     /// the keys.
     Zipfian,
+    /// Zipfian, with the most recently inserted key at rank 1.
+    Latest,
 }
 
-/// A mix of operations from YCSB. Its workload C only reads, and so is
-/// [`Workload::Get`](super::Workload::Get).
+/// A mix of operations from YCSB. Its workload C only reads, and so is [`Workload::Get`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 #[non_exhaustive]
 pub enum Mix {
@@ -47,6 +68,10 @@ pub enum Mix {
     B,
     /// Half reads. The others read a key and then write it, without a condition.
     F,
+    /// 95 % reads, 5 % inserts of new keys.
+    D,
+    /// 95 % [scans](super::Store::send_scan) of 1 to 100 keys, 5 % inserts of new keys.
+    E,
 }
 
 impl Distribution {
@@ -55,16 +80,19 @@ impl Distribution {
         match self {
             Self::Uniform => "uniform",
             Self::Zipfian => "zipfian",
+            Self::Latest => "latest",
         }
     }
 }
 
-/// Samples the numbers of keys, from 1 to [`Plan::keys`].
+/// Samples the numbers of keys, from 1 to [`Plan::keys`]. With [`Distribution::Latest`], 1 is the
+/// oldest and [`Plan::keys`] the newest of that many recent keys.
 #[derive(Debug)]
 pub(crate) struct Sampler {
     keys: u64,
     seed: u64,
     ranks: Option<Zipf<f64>>,
+    pub(crate) is_latest: bool,
 }
 
 impl Sampler {
@@ -73,7 +101,8 @@ impl Sampler {
         Self {
             keys: plan.keys,
             seed: plan.seed,
-            ranks: (distribution == Distribution::Zipfian).then(zipf),
+            ranks: (distribution != Distribution::Uniform).then(zipf),
+            is_latest: distribution == Distribution::Latest,
         }
     }
 
@@ -81,6 +110,9 @@ impl Sampler {
         let Some(ranks) = self.ranks else {
             return random.random_range(1..=self.keys);
         };
+        if self.is_latest {
+            return self.keys.saturating_sub(random.sample(ranks) as u64) + 1;
+        }
         let place = random.sample(ranks) as u128 * SCATTER + u128::from(self.seed);
         1 + (place % u128::from(self.keys)) as u64
     }
@@ -92,7 +124,6 @@ mod tests {
     use rand::rngs::StdRng;
 
     use super::*;
-    use crate::load::Workload;
 
     /// Returns how often each of 1,000 keys is sampled in 200,000 times, the most frequent first.
     fn counts(distribution: Distribution, seed: u64) -> Vec<(u32, usize)> {

@@ -11,6 +11,7 @@ use tokio::sync::Semaphore;
 use tokio::task::{JoinError, JoinSet};
 use tokio::time::{Instant, MissedTickBehavior, interval_at, sleep};
 
+use super::inserts::Inserts;
 use super::meter::Meter;
 use super::pace::Pace;
 use super::pattern::Pattern;
@@ -93,7 +94,8 @@ impl<S: Store> Load<S> {
     }
 
     /// Lets each client of a closed loop [send](Store::send_many) so many requests together. Each
-    /// counts as an operation, with the latency of its batch.
+    /// counts as an operation, with the latency of its batch. A batch has only single requests:
+    /// a scan becomes a get, and a read-modify-write a put.
     #[must_use]
     pub fn with_batch(self, batch: usize) -> Self {
         Self { batch, ..self }
@@ -139,6 +141,7 @@ impl<S: Store> Load<S> {
                 self.payload.clone(),
                 part as usize,
                 Vec::new(),
+                Arc::default(),
             );
             let (store, plan, stored) = (self.store.clone(), self.plan.clone(), stored.clone());
             loaders.spawn(boxed(async move {
@@ -203,6 +206,7 @@ impl<S: Store> Load<S> {
             .rate
             .map(|rate| Arc::new(Open::new(Schedule::new(start, rate, self.plan.duration))));
         let mut tasks = JoinSet::new();
+        let inserts = Arc::new(Inserts::default());
         for (client, versions) in self.versions.into_iter().enumerate() {
             let traffic = Traffic::new(
                 self.plan.clone(),
@@ -210,6 +214,7 @@ impl<S: Store> Load<S> {
                 self.payload.clone(),
                 client,
                 versions,
+                inserts.clone(),
             );
             match &open {
                 None if self.batch > 1 => {
@@ -317,7 +322,13 @@ impl<S: Store> Shared<S> {
         if let Some(read) = issued.read_before(&request) {
             self.store.send(read).await?;
         }
-        self.store.send(request).await
+        match (request, issued.scan_limit) {
+            (Request::Get { key, level }, Some(limit)) => {
+                // Boxed, so that the futures of the other workloads stay small.
+                Box::pin(self.store.send_scan(key, limit, level)).await
+            }
+            (request, _) => self.store.send(request).await,
+        }
     }
 
     fn meter(&self) -> MutexGuard<'_, Meter> {

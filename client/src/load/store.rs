@@ -73,6 +73,21 @@ pub trait Store: Clone + Send + Sync + 'static {
             answers
         }
     }
+
+    /// Reads up to `limit` keys and their values, from the existing key `start` on. Returns the
+    /// version of `start`. By default, it fails with `INVALID_ARGUMENT`.
+    fn send_scan(
+        &self,
+        start: Bytes,
+        limit: u32,
+        level: Option<Level>,
+    ) -> impl Future<Output = Result<Stamp, Failed>> + Send {
+        let _ = (start, limit, level);
+        std::future::ready(Err(Failed {
+            status: Status::InvalidArgument,
+            current: None,
+        }))
+    }
 }
 
 impl Store for Client {
@@ -111,6 +126,35 @@ impl Store for Client {
         };
         Ok(written?.version)
     }
+
+    async fn send_scan(
+        &self,
+        start: Bytes,
+        limit: u32,
+        level: Option<Level>,
+    ) -> Result<Stamp, Failed> {
+        sorted_scan(self, start, limit, level.map(Consistency::from)).await
+    }
+}
+
+/// Implements [`Store::send_scan`] at any level.
+#[doc(hidden)]
+pub async fn sorted_scan(
+    client: &Client,
+    start: Bytes,
+    limit: u32,
+    level: Option<Consistency>,
+) -> Result<Stamp, Failed> {
+    let scan = client.scan().prefix("bench:").start(start).sorted();
+    let mut scan = scan.limit(limit.into()).page_size(limit).consistency(level);
+    let mut first = None;
+    while let Some(entry) = scan.next().await {
+        first.get_or_insert(entry?.version);
+    }
+    first.ok_or(Failed {
+        status: Status::NotFound,
+        current: None,
+    })
 }
 
 impl From<Error> for Failed {

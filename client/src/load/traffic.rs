@@ -8,6 +8,7 @@ use rand::rngs::StdRng;
 use rand::{Rng, RngExt, SeedableRng};
 
 use super::family::Family;
+use super::inserts::Inserts;
 use super::pattern::{Mix, Pattern, Sampler};
 use super::plan::{Plan, Workload};
 use super::store::{Failed, Request};
@@ -17,6 +18,11 @@ const HOT: u64 = 0;
 /// Values are cut from the payload at this many different offsets, so that few of them overlap, and
 /// compression gains nothing.
 const SLACK: usize = 1 << 20;
+/// YCSB's `maxscanlength`.
+const MAX_SCAN_LIMIT: u32 = 100;
+/// Distance between the inserted keys of consecutive seeds, so that a run does not overwrite the
+/// inserts of an earlier one. With 32 bits of the seed, the numbers stay within 16 digits.
+const INSERT_STRIDE: u64 = 1_000_000;
 
 /// The kinds of operations whose latencies are reported separately.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -34,6 +40,9 @@ enum Kind {
     Modify,
     Cas,
     Increment,
+    Scan,
+    /// A put of a new key.
+    Insert,
 }
 
 impl Class {
@@ -52,6 +61,10 @@ impl Class {
             (Kind::Increment, None) => "incr",
             (Kind::Increment, Some(true)) => "incr hot",
             (Kind::Increment, Some(false)) => "incr other",
+            (Kind::Scan, None) => "scan",
+            (Kind::Scan, Some(true)) => "scan hot",
+            (Kind::Scan, Some(false)) => "scan other",
+            (Kind::Insert, _) => "insert",
         }
     }
 }
@@ -63,7 +76,8 @@ pub(crate) fn payload(plan: &Plan) -> Bytes {
     bytes.into()
 }
 
-/// The requests of one client. The same seed and answers give the same requests.
+/// The requests of one client. The same seed and answers give the same requests, except
+/// that the keys of inserts and of the latest reads also depend on the other clients.
 #[derive(Debug)]
 pub(crate) struct Traffic {
     plan: Arc<Plan>,
@@ -77,6 +91,9 @@ pub(crate) struct Traffic {
     first: u64,
     /// Index of the next key in `versions`.
     next: usize,
+    inserts: Arc<Inserts>,
+    /// Inserts that have failed. They are retried first, because they hold back the latest key.
+    failed_inserts: Vec<u64>,
 }
 
 /// What is needed to judge the answer to a request.
@@ -84,9 +101,22 @@ pub(crate) struct Traffic {
 pub(crate) struct Issued {
     pub(crate) class: Class,
     own: usize,
+    /// Makes a get a scan from its key on. `Request` is exhaustive, and cannot get a variant.
+    pub(crate) scan_limit: Option<u32>,
+    /// The number of an insert in [`Inserts`].
+    insert: Option<u64>,
 }
 
 impl Issued {
+    fn new(kind: Kind, hot: Option<bool>) -> Self {
+        Self {
+            class: Class { kind, hot },
+            own: 0,
+            scan_limit: None,
+            insert: None,
+        }
+    }
+
     /// Returns the read that goes before the request, if one does.
     pub(crate) fn read_before(self, request: &Request) -> Option<Request> {
         match (self.class.kind, request) {
@@ -108,6 +138,7 @@ impl Traffic {
         payload: Bytes,
         client: usize,
         versions: Vec<Stamp>,
+        inserts: Arc<Inserts>,
     ) -> Self {
         let first = if plan.is_hot() {
             HOT
@@ -129,6 +160,8 @@ impl Traffic {
             versions,
             first,
             next: 0,
+            inserts,
+            failed_inserts: Vec::new(),
         }
     }
 
@@ -148,19 +181,41 @@ impl Traffic {
             Workload::Get | Workload::Serial => Kind::Get,
             Workload::Cas => Kind::Cas,
             Workload::Increment => Kind::Increment,
+            Workload::Mixed if !self.failed_inserts.is_empty() => Kind::Insert,
             Workload::Mixed => {
-                let (reads, other) = match self.mix {
-                    Mix::A => (0.5, Kind::Put),
-                    Mix::B => (0.95, Kind::Put),
-                    Mix::F => (0.5, Kind::Modify),
+                let (reads, read, write) = match self.mix {
+                    Mix::A => (0.5, Kind::Get, Kind::Put),
+                    Mix::B => (0.95, Kind::Get, Kind::Put),
+                    Mix::D => (0.95, Kind::Get, Kind::Insert),
+                    Mix::E => (0.95, Kind::Scan, Kind::Insert),
+                    Mix::F => (0.5, Kind::Get, Kind::Modify),
                 };
                 if self.random.random_bool(reads) {
-                    Kind::Get
+                    read
                 } else {
-                    other
+                    write
                 }
             }
         };
+        if kind == Kind::Insert {
+            let number = self
+                .failed_inserts
+                .pop()
+                .unwrap_or_else(|| self.inserts.begin());
+            let request = Request::Put {
+                key: self.key(self.plan.keys + number),
+                value: self.value(),
+                level: self.plan.level,
+            };
+            let insert = Some(number);
+            return (
+                request,
+                Issued {
+                    insert,
+                    ..Issued::new(kind, None)
+                },
+            );
+        }
         if kind == Kind::Cas {
             let own = self.next;
             self.next = (own + 1) % self.versions.len().max(1);
@@ -173,8 +228,8 @@ impl Traffic {
                     value: self.value(),
                 },
                 Issued {
-                    class: Class { kind, hot: None },
                     own,
+                    ..Issued::new(kind, None)
                 },
             );
         }
@@ -182,39 +237,51 @@ impl Traffic {
         let hot = share > 0.0 && self.random.random::<f64>() < share;
         let number = if hot {
             HOT
+        } else if self.sampler.is_latest {
+            self.sampler.next(&mut self.random) + self.inserts.readable()
         } else {
             self.sampler.next(&mut self.random)
         };
-        let key = self.family.key(number);
+        let key = self.key(number);
         let level = if self.plan.workload == Workload::Serial {
             Some(Level::Serial)
         } else {
             self.plan.level
         };
         let request = match kind {
-            Kind::Get => Request::Get { key, level },
+            Kind::Get | Kind::Scan => Request::Get { key, level },
             Kind::Increment => Request::Increment { key },
-            Kind::Put | Kind::Modify | Kind::Cas => Request::Put {
+            Kind::Put | Kind::Modify | Kind::Cas | Kind::Insert => Request::Put {
                 key,
                 value: self.value(),
                 level,
             },
         };
         let split = share > 0.0 && share < 1.0;
-        (
-            request,
-            Issued {
-                class: Class {
-                    kind,
-                    hot: split.then_some(hot),
-                },
-                own: 0,
-            },
-        )
+        let issued = Issued {
+            scan_limit: (kind == Kind::Scan).then(|| self.random.random_range(1..=MAX_SCAN_LIMIT)),
+            ..Issued::new(kind, split.then_some(hot))
+        };
+        (request, issued)
     }
 
-    /// Learns the version of a key from the answer to a request.
+    /// Returns the key with this number. The numbers above [`Plan::keys`] are this run's inserts.
+    fn key(&self, number: u64) -> Bytes {
+        let gap = if number > self.plan.keys {
+            self.plan.seed % (1 << 32) * INSERT_STRIDE
+        } else {
+            0
+        };
+        self.family.key(number + gap)
+    }
+
+    /// Learns the version of a key, or the outcome of an insert, from the answer to a request.
     pub(crate) fn learn(&mut self, issued: Issued, answer: &Result<Stamp, Failed>) {
+        match (issued.insert, answer) {
+            (Some(number), Ok(_)) => self.inserts.acknowledge(number),
+            (Some(number), Err(_)) => self.failed_inserts.push(number),
+            (None, _) => {}
+        }
         let Some(version) = self.versions.get_mut(issued.own) else {
             return;
         };

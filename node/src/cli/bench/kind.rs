@@ -1,6 +1,6 @@
 //! [`Kind`]: what the name of a workload stands for.
 
-use dunlin_client::load::{Distribution, Mix, Pattern, Workload};
+use dunlin_client::load::{Distribution, Mix, Pattern, Workload, YCSB};
 use dunlin_protocol::forms::is_word;
 
 use crate::cli::failure::Failure;
@@ -28,28 +28,26 @@ impl Kind {
     }
 
     pub(super) fn named(name: &str) -> Result<Self, Failure> {
-        let ycsb = |name, workload, mix| Self {
+        let ycsb = YCSB.iter().map(|&(name, workload, pattern)| Self {
             name,
-            mix,
-            distribution: Distribution::Zipfian,
+            mix: pattern.mix,
+            distribution: pattern.distribution,
             ..Self::plain(workload)
+        });
+        let load = Self {
+            name: "load",
+            only_loads: true,
+            ..Self::plain(Workload::Get)
         };
-        let more = [
-            ycsb("ycsb-a", Workload::Mixed, Mix::A),
-            ycsb("ycsb-b", Workload::Mixed, Mix::B),
-            ycsb("ycsb-c", Workload::Get, Mix::A),
-            ycsb("ycsb-f", Workload::Mixed, Mix::F),
-            Self {
-                name: "load",
-                only_loads: true,
-                ..Self::plain(Workload::Get)
-            },
-        ];
-        let mut all = Workload::ALL.map(Self::plain).into_iter().chain(more);
+        let mut all = Workload::ALL
+            .map(Self::plain)
+            .into_iter()
+            .chain(ycsb)
+            .chain([load]);
         all.find(|kind| is_word(name, kind.name)).ok_or_else(|| {
             Failure::usage(format!(
                 "`{name}` is not a workload: use put, get, serial, cas, incr, mixed, ycsb-a, \
-                 ycsb-b, ycsb-c, ycsb-f or load"
+                 ycsb-b, ycsb-c, ycsb-d, ycsb-e, ycsb-f or load"
             ))
         })
     }
@@ -60,14 +58,18 @@ impl Kind {
         pattern.mix = self.mix;
         pattern.distribution = match distribution {
             None => self.distribution,
-            Some(name) => [Distribution::Uniform, Distribution::Zipfian]
-                .into_iter()
-                .find(|it| is_word(name, it.name()))
-                .ok_or_else(|| {
-                    Failure::usage(format!(
-                        "`{name}` is not a distribution: use uniform or zipfian"
-                    ))
-                })?,
+            Some(name) => [
+                Distribution::Uniform,
+                Distribution::Zipfian,
+                Distribution::Latest,
+            ]
+            .into_iter()
+            .find(|it| is_word(name, it.name()))
+            .ok_or_else(|| {
+                Failure::usage(format!(
+                    "`{name}` is not a distribution: use latest, uniform or zipfian"
+                ))
+            })?,
         };
         Ok(pattern)
     }

@@ -45,6 +45,9 @@ use target::Target;
 /// The YCSB workloads use Zipfian keys. `ycsb-a` is 50% reads and 50% writes, `ycsb-b` is 95%
 /// reads, `ycsb-c` is read-only, and `ycsb-f` is 50% read-modify-write.
 ///
+/// `ycsb-d` reads the latest keys, and `ycsb-e` runs sorted scans of 1 to 100 keys. In both, 5% of
+/// the operations insert a new key.
+///
 /// With `cas`, each client updates its own keys, conditional on their versions. With --hot, all
 /// clients contend for one key: losing attempts count as PRECONDITION_FAILED and are retried.
 /// Latency is measured from the first attempt.
@@ -67,7 +70,7 @@ Examples:
   dunlin bench put --hot-share 0.5 --json")]
 pub(crate) struct RawBench {
     /// put, get, serial (get at level serial), cas, incr, mixed (half get, half put), ycsb-a,
-    /// ycsb-b, ycsb-c, ycsb-f, or load (store each key once)
+    /// ycsb-b, ycsb-c, ycsb-d, ycsb-e, ycsb-f, or load (store each key once)
     #[arg(default_value = "put")]
     workload: String,
     /// Number of clients, each with one request in flight [default: 64, or 1024 with --rate and for
@@ -98,8 +101,8 @@ pub(crate) struct RawBench {
     /// With `load`: skip this many keys, which an earlier run has stored
     #[arg(long, value_name = "N")]
     skip: Option<u64>,
-    /// Key distribution: uniform, or zipfian (a few keys get most requests) [default: uniform, or
-    /// zipfian for the YCSB workloads]
+    /// Key distribution: uniform, zipfian (a few keys get most requests), or latest (the newest
+    /// keys do) [default: uniform; latest for ycsb-d, and zipfian for the other YCSB workloads]
     #[arg(long, value_name = "NAME")]
     distribution: Option<String>,
     /// Seed for generating keys and values [default: random, and shown in the report]

@@ -122,6 +122,7 @@ fn plan_line(bench: &Bench) -> String {
     let Bench { plan, level, .. } = bench;
     let zipfian = match bench.pattern.distribution {
         Distribution::Zipfian => " Zipfian",
+        Distribution::Latest => " latest",
         _ => "",
     };
     let pace = match plan.rate {

@@ -1,7 +1,8 @@
 //! [`Target`]: sends a load at any level, also at those that know of regions.
 
-use dunlin_client::load::{Failed, Request, Store};
-use dunlin_client::{Client, Consistency, Found, Stamp, Status};
+use bytes::Bytes;
+use dunlin_client::load::{Failed, Request, Store, sorted_scan};
+use dunlin_client::{Client, Consistency, Found, Level, Stamp, Status};
 
 /// A client, and the level of the reads and writes that name none.
 #[derive(Clone)]
@@ -34,6 +35,16 @@ impl Store for Target {
             }
             request => self.client.send(request).await,
         }
+    }
+
+    async fn send_scan(
+        &self,
+        start: Bytes,
+        limit: u32,
+        level: Option<Level>,
+    ) -> Result<Stamp, Failed> {
+        let level = level.map(Consistency::from).or(self.level);
+        sorted_scan(&self.client, start, limit, level).await
     }
 
     async fn send_many(&self, requests: Vec<Request>) -> Vec<Result<Stamp, Failed>> {

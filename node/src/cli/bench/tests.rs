@@ -68,6 +68,13 @@ fn a_run_has_a_new_seed_and_the_keys_of_its_workload() {
         (pattern.mix, pattern.distribution),
         (Mix::B, Distribution::Zipfian)
     );
+    for (name, mix, distribution) in [
+        ("ycsb-d", Mix::D, Distribution::Latest),
+        ("ycsb-e", Mix::E, Distribution::Zipfian),
+    ] {
+        let pattern = bench(&format!("dunlin bench {name}")).unwrap().pattern;
+        assert_eq!((pattern.mix, pattern.distribution), (mix, distribution));
+    }
     let even = bench("dunlin bench ycsb-c --distribution uniform").unwrap();
     assert_eq!(
         (even.plan.workload, even.pattern),
