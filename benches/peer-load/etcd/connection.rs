@@ -7,7 +7,7 @@ use http::{HeaderMap, Request};
 use prost::Message;
 use tokio::net::TcpStream;
 
-use crate::Result;
+use super::Result;
 
 /// A byte that says whether the message is compressed, and its length in 4 bytes.
 const FRAME_HEAD: usize = 5;

@@ -1,15 +1,19 @@
 //! `Etcd`: a cluster of etcd as the target of a load.
 
+mod connection;
+mod message;
+
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Once};
+use std::time::Duration;
 
 use bytes::Bytes;
 use dunlin_client::load::{Failed, Request, Store};
-use dunlin_client::{Stamp, Status};
+use dunlin_client::{Level, Stamp};
 
-use crate::Result;
-use crate::connection::Connection;
-use crate::message::{
+use super::{Options, Outcome, Result, answer};
+use connection::Connection;
+use message::{
     Compare, KeyValue, PutRequest, PutResponse, RangeRequest, RangeResponse, RequestOp, TxnRequest,
     TxnResponse,
 };
@@ -21,6 +25,7 @@ const CONNECTIONS_TO_A_NODE: usize = 4;
 pub(crate) struct Etcd {
     connections: Arc<[Connection]>,
     turn: Arc<AtomicUsize>,
+    timeout: Duration,
 }
 
 /// What became of a compare-and-set.
@@ -32,15 +37,18 @@ enum Swapped {
 }
 
 impl Etcd {
-    pub(crate) async fn connect(addresses: impl Iterator<Item = &str> + Clone) -> Result<Self> {
+    pub(super) async fn connect(options: &Options) -> Result<Self> {
         let mut connections = Vec::new();
         for _ in 0..CONNECTIONS_TO_A_NODE {
-            for address in addresses.clone() {
+            for address in options.addresses() {
                 connections.push(Connection::open(address).await?);
             }
         }
-        let (connections, turn) = (connections.into(), Arc::default());
-        Ok(Self { connections, turn })
+        Ok(Self {
+            connections: connections.into(),
+            turn: Arc::default(),
+            timeout: options.timeout,
+        })
     }
 
     fn connection(&self) -> &Connection {
@@ -48,10 +56,25 @@ impl Etcd {
         &self.connections[turn % self.connections.len()]
     }
 
-    async fn read(&self, key: Bytes) -> Result<Option<KeyValue>> {
-        let call = self.connection();
-        let answer: RangeResponse = call.call("Range", &RangeRequest { key }).await?;
+    /// Reads a range, or one key if `range_end` is empty. Returns the first key.
+    async fn range(&self, key: Bytes, range_end: Bytes) -> Result<Option<KeyValue>> {
+        let request = RangeRequest { key, range_end };
+        let answer: RangeResponse = self.connection().call("Range", &request).await?;
         Ok(answer.kvs.into_iter().next())
+    }
+
+    async fn read(&self, key: Bytes) -> Result<Option<KeyValue>> {
+        self.range(key, Bytes::new()).await
+    }
+
+    /// Bounds the scan by an end key, which is known because keys are numbered. With only a limit,
+    /// etcd would still count all keys after `start`.
+    async fn scan(&self, start: Bytes, limit: u32) -> Result<Outcome> {
+        let text = std::str::from_utf8(&start)?;
+        let (family, number) = text.rsplit_once(':').ok_or("a key without a number")?;
+        let end = format!("{family}:{:016}", number.parse::<u64>()? + u64::from(limit));
+        let first = self.range(start, end.into()).await?;
+        Ok(Ok(first.ok_or("a key is missing")?.mod_revision))
     }
 
     /// Stores a value if the key has this revision, which is 0 for an absent key. A failure brings
@@ -62,7 +85,10 @@ impl Etcd {
             key: key.clone(),
             mod_revision: Some(revision),
         };
-        let range = Some(RangeRequest { key: key.clone() });
+        let range = Some(RangeRequest {
+            key: key.clone(),
+            range_end: Bytes::new(),
+        });
         let put = Some(PutRequest { key, value });
         let request = TxnRequest {
             compare: vec![compare],
@@ -96,9 +122,7 @@ impl Etcd {
         }
     }
 
-    /// Returns the revision that was read or written, or else the current one of a key whose
-    /// condition does not hold.
-    async fn carry_out(&self, request: Request) -> Result<std::result::Result<i64, i64>> {
+    async fn carry_out(&self, request: Request) -> Result<Outcome> {
         let revision = match request {
             Request::Get { key, .. } => {
                 let found = self.read(key).await?.ok_or("a key is missing")?;
@@ -128,21 +152,15 @@ impl Etcd {
 
 impl Store for Etcd {
     async fn send(&self, request: Request) -> std::result::Result<Stamp, Failed> {
-        let version = |revision: i64| Stamp::from_bits(revision.unsigned_abs().into());
-        match self.carry_out(request).await {
-            Ok(Ok(revision)) => Ok(version(revision)),
-            Ok(Err(current)) => Err(Failed {
-                status: Status::PreconditionFailed,
-                current: Some(version(current)),
-            }),
-            Err(error) => {
-                static FIRST: Once = Once::new();
-                FIRST.call_once(|| eprintln!("the first error: {error}"));
-                Err(Failed {
-                    status: Status::Unavailable,
-                    current: None,
-                })
-            }
-        }
+        answer(self.timeout, self.carry_out(request)).await
+    }
+
+    async fn send_scan(
+        &self,
+        start: Bytes,
+        limit: u32,
+        _: Option<Level>,
+    ) -> std::result::Result<Stamp, Failed> {
+        answer(self.timeout, self.scan(start, limit)).await
     }
 }

@@ -4,11 +4,13 @@
 use bytes::Bytes;
 use prost::Message;
 
-/// Reads a key, linearizably.
+/// Reads a key, or the keys from it to before `range_end`, linearizably.
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct RangeRequest {
     #[prost(bytes = "bytes", tag = "1")]
     pub(crate) key: Bytes,
+    #[prost(bytes = "bytes", tag = "2")]
+    pub(crate) range_end: Bytes,
 }
 
 #[derive(Clone, PartialEq, Message)]
