@@ -5,25 +5,20 @@ Usage: benches/beside_etcd.py [--quick] PROGRAM, for example target/release/dunl
 
 Both get the same load in turns, and sync every write before they acknowledge it. Prints the
 medians of three turns as a table. With --quick, there is one turn of a second for each row.
-Needs cargo, and either etcd or apt-get: then Debian's package etcd-server is unpacked into a
-temporary folder. The data lies below target/, which must be on a disk.
+Needs cargo and Go. The data lies below target/, which must be on a disk.
 """
 
 import argparse
 import json
 import os
-import shutil
-import socket
 import subprocess
 import sys
 import tempfile
-import time
 from statistics import median
-from urllib.request import urlopen
 
+import peers
 from dunlin_dev import Cluster, Processes, folder_on_disk
 
-NODES = 3
 # Work, clients, whether all use one key.
 ROWS = [
     ("put", 1, False),
@@ -41,64 +36,26 @@ ROWS = [
     ("incr", 256, True),
 ]
 NAMES = {"put": "put", "serial": "linearizable read", "cas": "compare-and-set", "incr": "increment"}
-# The load generator for etcd has the same number.
 KEYS = 10_000
 DRIVER = "--release --quiet -p dunlin-benches --features etcd --bin etcd-load".split()
 
 
-class Etcd:
-    """Three nodes of etcd, with their data below a folder."""
+def options(work, clients, hot, seconds):
+    keys = ["--hot"] if hot else ["--keys", KEYS]
+    return [work, "--clients", clients, "--seconds", seconds, *keys]
 
-    def __init__(self, folder, processes):
-        program = shutil.which("etcd") or self.unpack(folder)
-        sockets = [socket.create_server(("127.0.0.1", 0)) for _ in range(2 * NODES)]
-        addresses = ["127.0.0.1:%s" % s.getsockname()[1] for s in sockets]
-        for free in sockets:
-            free.close()
-        clients, peers = addresses[:NODES], addresses[NODES:]
-        self.nodes = []
-        for i, (client, peer) in enumerate(zip(clients, peers)):
-            options = {
-                "name": f"n{i}",
-                "data-dir": f"{folder}/etcd{i}",
-                "listen-client-urls": f"http://{client}",
-                "advertise-client-urls": f"http://{client}",
-                "listen-peer-urls": f"http://{peer}",
-                "initial-advertise-peer-urls": f"http://{peer}",
-                "initial-cluster": ",".join(f"n{i}=http://{peer}" for i, peer in enumerate(peers)),
-            }
-            words = [f"--{name}={value}" for name, value in options.items()]
-            node = processes.start([program, *words], stderr=subprocess.DEVNULL)
-            self.nodes.append(f"{client}={node.pid}")
-        while not all(map(self.is_healthy, clients)):
-            if any(process.poll() is not None for process in processes.started):
-                sys.exit("etcd does not start")
-            time.sleep(0.1)
 
-    @staticmethod
-    def unpack(folder):
-        get = "apt-get update -q && apt-get download -q etcd-server && dpkg -x etcd-server_*.deb ."
-        subprocess.run(get, shell=True, cwd=folder, check=True, capture_output=True)
-        return f"{folder}/usr/bin/etcd"
-
-    @staticmethod
-    def is_healthy(address):
-        try:
-            with urlopen(f"http://{address}/health", timeout=5) as answer:
-                return json.load(answer)["health"] == "true"
-        except OSError:
-            return False
-
-    def measure(self, work, clients, hot, seconds):
-        words = [work, clients, seconds, int(hot), *self.nodes]
+class Etcd(peers.Etcd):
+    def measure(self, *load):
+        nodes = [f"--node={address}={pid}" for address, pid in self.nodes.items()]
+        words = ["--peer=etcd", *nodes, *options(*load)]
         command = ["cargo", "run", *DRIVER, "--", *map(str, words)]
         return json.loads(subprocess.run(command, stdout=subprocess.PIPE, check=True).stdout)
 
 
 class Dunlin(Cluster):
-    def measure(self, work, clients, hot, seconds):
-        keys = ["--hot"] if hot else ["--keys", KEYS]
-        return self.ask("bench", work, "--clients", clients, "--seconds", seconds, *keys)
+    def measure(self, *load):
+        return self.ask("bench", *options(*load))
 
 
 HEAD = """\

@@ -1,7 +1,8 @@
-"""Three nodes each of Valkey, Kvrocks and Garage on loopback, from conda-forge, for `compare.py`."""
+"""Three nodes each of etcd, Valkey, Kvrocks and Garage on loopback, for `compare.py`."""
 
 import csv
 import io
+import json
 import re
 import secrets
 import shutil
@@ -11,6 +12,7 @@ import sys
 import time
 from collections.abc import Callable
 from pathlib import Path
+from urllib.request import urlopen
 
 from dunlin_dev import Processes, folder_on_disk
 
@@ -65,6 +67,44 @@ def wait_until(what: str, holds: Callable[[], bool]) -> None:
             pass
         time.sleep(0.2)
     sys.exit(f"waited in vain until {what}")
+
+
+class Etcd:
+    """Three nodes of the release that etcd-server/go.mod names, built below target/."""
+
+    def __init__(self, folder: Path, processes: Processes) -> None:
+        self.program = Path(folder_on_disk()) / "etcd-server"
+        build = [str(installed("go")), "build", "-buildvcs=false", "-o", str(self.program)]
+        subprocess.run(build, cwd=Path(__file__).with_name("etcd-server"), check=True)
+        addresses = [f"127.0.0.1:{port}" for port in free_ports(2 * NODES)]
+        clients, peers = addresses[:NODES], addresses[NODES:]
+        # The process id for each client address.
+        self.nodes: dict[str, int] = {}
+        for i, (client, peer) in enumerate(zip(clients, peers, strict=True)):
+            options = {
+                "name": f"n{i}",
+                "data-dir": f"{folder}/etcd{i}",
+                "listen-client-urls": f"http://{client}",
+                "advertise-client-urls": f"http://{client}",
+                "listen-peer-urls": f"http://{peer}",
+                "initial-advertise-peer-urls": f"http://{peer}",
+                "initial-cluster": ",".join(f"n{i}=http://{peer}" for i, peer in enumerate(peers)),
+                # Old revisions are never compacted here, and would exceed the default of 2 GiB.
+                "quota-backend-bytes": 16 << 30,
+                # Otherwise it logs each request that takes over 100 ms.
+                "log-level": "error",
+            }
+            words = [self.program, *(f"--{name}={value}" for name, value in options.items())]
+            self.nodes[client] = processes.start(words, stderr=subprocess.DEVNULL).pid
+        wait_until("etcd is healthy", lambda: all(map(self.is_healthy, clients)))
+
+    @staticmethod
+    def is_healthy(address: str) -> bool:
+        try:
+            with urlopen(f"http://{address}/health", timeout=1) as answer:
+                return bool(json.load(answer)["health"] == "true")
+        except OSError:
+            return False
 
 
 class Valkey:
