@@ -117,7 +117,9 @@ def own(plan: Plan) -> Figures:
         cluster.ask("put", "bench:v:0000000000000000", "v" * 100)
         distinct = partial(plan.rate, cluster, "get", "--clients", 256)
         name = "get by 256 clients: of one hot key, and of distinct keys"
-        return {"rows": [*rows, plan.in_turns(name, partial(distinct, "--hot"), distinct)]}
+        rows.append(plan.in_turns(name, partial(distinct, "--hot"), distinct))
+        # The part `cluster` has the page's figure for each of these workloads.
+        return {"rows": [row(it[0], it[-1]) for it in map(cells, rows)], "throughputs": rows}
 
 
 def serial(plan: Plan) -> Figures:

@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Measures Dunlin and its peers, and writes docs/BENCHMARKS.md and the README's figures.
 
-A default run takes about 40 minutes on two cores. Each part's result is stored below
+A default run takes about two hours on two cores. Each part's result is stored below
 target/benchmarks/, so the same command resumes after a failure or Ctrl-C. The pages are written
 once all default parts have a result from the same binary. benches/README.md lists what to install.
 """
@@ -21,6 +21,7 @@ from functools import partial
 from pathlib import Path
 
 import cluster_parts
+import database_parts
 import feature_parts
 import machine
 import overload
@@ -33,10 +34,12 @@ from results import Result, sha256
 
 # The flag that names a prebuilt helper, and the arguments of `cargo build` that make it.
 HELPERS = {
-    "etcd-load": "--release -p dunlin-benches --features etcd --bin etcd-load",
+    "peer-load": "--release -p dunlin-benches --features cassandra --bin peer-load",
     "engine": "--release -p dunlin-benches --features rocksdb --bench engine",
     "hunt": "--profile ci -p dunlin-hunt",
 }
+# Earlier names of these flags.
+ALIASES = {"peer-load": ["--etcd-load"]}
 SOURCES = ["*.rs", "*Cargo.toml", "Cargo.lock"]
 
 
@@ -46,11 +49,16 @@ class Part:
     tools: tuple[str, ...] = ()
     helper: str = ""
     is_default: bool = True
+    # The time limit at the default sizes.
+    minutes: int = 20
 
 
+JAVA = ("java", "mvn")
 PARTS = {
-    "etcd": Part(peer_parts.etcd, helper="etcd-load"),
-    "redis": Part(peer_parts.redis, ("valkey-server", "kvrocks")),
+    "cassandra": Part(database_parts.cassandra, JAVA, "peer-load", minutes=90),
+    "cassandra-synced": Part(database_parts.cassandra_synced, JAVA, "peer-load", minutes=60),
+    "etcd": Part(database_parts.etcd, ("go",), "peer-load", minutes=45),
+    "redis": Part(peer_parts.redis, ("valkey-server", "kvrocks"), minutes=40),
     "garage": Part(peer_parts.garage, ("garage", "wrk", "curl")),
     "engine": Part(peer_parts.engine, helper="engine"),
     "cluster": Part(cluster_parts.throughput, ("wrk",)),
@@ -183,7 +191,8 @@ def measure(options: argparse.Namespace, folder: Path) -> list[str]:
     failed = []
     for number, name in enumerate(due, 1):
         print(f"\n[{number}/{len(due)}] {name}, at {time.strftime('%X')}", flush=True)
-        usual = 20 if sizes in (Sizes(), QUICK) and PARTS[name].is_default else 180
+        part = PARTS[name]
+        usual = part.minutes if sizes in (Sizes(), QUICK) and part.is_default else 180
         if not isolated(partial(run, name), options.part_minutes or usual):
             failed.append(name)
     return failed
@@ -207,11 +216,12 @@ def arguments() -> argparse.Namespace:
     switch("--partial", help="write the pages even if parts are missing, and say so there")
     switch("--allow-busy", help="start on a busy machine, and say so on the page")
     add("--commit", help="the commit that the binaries were built from (default: HEAD)")
-    limit = "time limit of each part (default: 20, or 180 for other sizes and parts)"
+    limit = "time limit of each part (default: 20 to 90, or 180 for other sizes and parts)"
     add("--part-minutes", type=float, metavar="N", help=limit)
     add = parser.add_argument_group("prebuilt helpers").add_argument
     for name, words in HELPERS.items():
-        add(f"--{name}", dest=name, type=executable, metavar="FILE", help=f"cargo build {words}")
+        names = [f"--{name}", *ALIASES.get(name, [])]
+        add(*names, dest=name, type=executable, metavar="FILE", help=f"cargo build {words}")
     group = parser.add_argument_group("sizes")
     preset = partial(group.add_mutually_exclusive_group().add_argument, action="store_true")
     preset("--quick", help="rehearse at tiny sizes, and write the pages only below target/")

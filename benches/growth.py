@@ -55,7 +55,11 @@ def pids(cluster: Cluster) -> list[int]:
 
 def cpu_seconds(cluster: Cluster) -> float:
     """Returns the CPU time of all nodes."""
-    stats = (Path(f"/proc/{pid}/stat").read_text() for pid in pids(cluster))
+    return cpu_seconds_of(pids(cluster))
+
+
+def cpu_seconds_of(processes: list[int]) -> float:
+    stats = (Path(f"/proc/{pid}/stat").read_text() for pid in processes)
     ticks = sum(int(it) for stat in stats for it in stat.rpartition(")")[2].split()[11:13])
     return ticks / os.sysconf("SC_CLK_TCK")
 

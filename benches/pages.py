@@ -17,8 +17,13 @@ REDIS_HEADLINES = {
     "`GET` at `quorum`": "quorum GET",
     "`GET` at `quorum`, pipelined": "pipelined quorum GET",
 }
-# Each peer's part, the column of its ratios, and the README's names for some rows.
+CASSANDRA_HEADLINES = {f"YCSB {it}": f"YCSB {it}" for it in "ABE"} | {
+    it: it.lower() for it in ["Sustained overwrites", "Compare-and-set"]
+}
+# Each peer's part, the column of its ratios, and the plot's names for some rows.
 HEADLINES = {
+    "Cassandra": ("cassandra", 3, CASSANDRA_HEADLINES),
+    "Cassandra, synced": ("cassandra-synced", 3, {}),
     "etcd": ("etcd", 3, {it: it.lower() for it in ["Put", "Linearizable read", "Compare-and-set"]}),
     "Valkey": ("redis", 3, {"`SET` at `one`": "SET synced on one node"} | REDIS_HEADLINES),
     "Kvrocks": ("redis", 5, REDIS_HEADLINES),
@@ -44,6 +49,9 @@ HEADLINES = {
     ),
 }
 
+# These rows may understate Garage (see README.md), so they never count as Dunlin's best.
+DOUBTFUL = ("4 KiB GETs/s", "4 KiB PUTs/s, 8 clients")
+
 # For each peer and workload, Dunlin's ratio as the tables print it.
 Ratios = dict[str, dict[str, str]]
 
@@ -52,13 +60,28 @@ def number(cell: str) -> float:
     return float(cell.replace(",", ""))
 
 
-def headlines(results: dict[str, Result]) -> Ratios:
-    ratios: Ratios = {}
-    for peer, (part, column, names) in HEADLINES.items():
-        if part in results:
-            rows = {it[0]: it for it in map(cells, results[part].figures["rows"])}
-            ratios[peer] = {short: rows[name][column] for name, short in names.items()}
-    return ratios
+def all_ratios(results: dict[str, Result]) -> Ratios:
+    """Returns the ratio of each row. A row has none if the peer had no success."""
+    return {
+        peer: {it[0]: it[column] for it in map(cells, results[part].figures["rows"]) if it[column]}
+        for peer, (part, column, _) in HEADLINES.items()
+        if part in results
+    }
+
+
+def headlines(ratios: Ratios) -> Ratios:
+    chosen = {
+        peer: {short: of[name] for name, short in HEADLINES[peer][-1].items() if name in of}
+        for peer, of in ratios.items()
+    }
+    return {peer: of for peer, of in chosen.items() if of}
+
+
+def extremes(peer: str, ratios: dict[str, str]) -> str:
+    """Returns the README's row with Dunlin's worst and best ratio to a peer."""
+    ranked = sorted(ratios, key=lambda it: number(ratios[it]))
+    best = [it for it in ranked if it not in DOUBTFUL][-1]
+    return row(peer, *(f"{it}: **{ratios[it]}×**" for it in (ranked[0], best)))
 
 
 def plot(ratios: Ratios) -> str:
@@ -103,7 +126,7 @@ def filled(template: str, figures: Figures) -> str:
     """Inserts figures, and wraps the paragraphs again."""
     text = template.format_map(figures | {"rows": "\n".join(figures.get("rows", []))})
     wrapper = textwrap.TextWrapper(100, break_long_words=False, break_on_hyphens=False)
-    blocks = text.strip().split("\n\n")
+    blocks = re.split(r"\n\n+", text.strip())
     return "\n\n".join(it if it.startswith(("|", "#", "![")) else wrapper.fill(it) for it in blocks)
 
 
@@ -120,18 +143,16 @@ def render(results: dict[str, Result], missing: list[str]) -> dict[str, str]:
     """Returns the text of each file, by its path in the repository."""
     check_alike(results)
     sections = templates()
-    first, ratios = next(iter(results.values())), headlines(results)
+    first, ratios = next(iter(results.values())), all_ratios(results)
     busy = ", ".join(f"`{name}`" for name, it in results.items() if it.was_busy)
     common = first.sizes | {
         "commit": first.commit[:8],
         "machine": first.machine,
         "busy": f"**Other work disturbed these parts: {busy}.**" if busy else "",
-        "rows": [
-            row(peer, ", ".join(f"{name} **{it}×**" for name, it in workloads.items()))
-            for peer, workloads in ratios.items()
-        ],
+        "rows": [extremes(peer, of) for peer, of in ratios.items()],
+        "lead": filled(sections["lead"], ratios["Cassandra"]) if "Cassandra" in ratios else "",
     }
-    page, files = [filled(sections["head"], common)], {"docs/peers.svg": plot(ratios)}
+    page, files = [filled(sections["head"], common)], {"docs/peers.svg": plot(headlines(ratios))}
     for name, template in sections.items():
         if result := results.get(name):
             page.append(section(name, result))

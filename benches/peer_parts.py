@@ -1,6 +1,5 @@
-"""The parts of `compare.py` that measure Dunlin in turns with other stores."""
+"""The parts of `compare.py` that measure Dunlin in turns with Redis and S3 servers, and RocksDB."""
 
-import json
 import os
 import random
 import re
@@ -11,53 +10,15 @@ import tomllib
 from functools import partial
 from pathlib import Path
 from statistics import median
-from typing import Any
 
-import beside_etcd
 import beside_redis
 from dunlin_dev import folder_on_disk
 from peers import Garage, Valkey, installed, output, version
 from plan import KEYS, Figures, Plan, cells, ratio, row
 from s3_load import OBJECTS, Bucket
 
-# The name, the workload, the number of clients, and whether they share one key.
-ETCD_ROWS = [
-    ("Put, 1 client", "put", 1, False),
-    ("Put", "put", 64, False),
-    ("Linearizable read", "serial", 64, False),
-    ("Compare-and-set", "cas", 64, False),
-    ("Compare-and-set, 16 clients, one key", "cas", 16, True),
-]
 # The keys of the engine bench's row `get-10x`, rounded.
 BEYOND_CACHE_KEYS = 8_000_000
-
-
-def etcd(plan: Plan) -> Figures:
-    with plan.cluster(keys=0) as (cluster, folder):
-        peer, rows = beside_etcd.Etcd(folder, cluster.processes), []
-
-        def turn(work: str, clients: int, is_hot: bool, seconds: int) -> tuple[Any, Any]:
-            keys = ["--hot"] if is_hot else ["--keys", str(beside_etcd.KEYS)]
-            ours = cluster.ask("bench", work, "--clients", clients, "--seconds", seconds, *keys)
-            load = [work, clients, seconds, int(is_hot), *peer.nodes]
-            theirs = json.loads(output(plan.helper, *load))
-            for store, report in [("Dunlin", ours), ("etcd", theirs)]:
-                if report["errors"].keys() - {"PRECONDITION_FAILED"}:
-                    print(f"warning: {work} in {store}: {report['errors']}", file=sys.stderr)
-            return ours, theirs
-
-        turn("put", 64, False, 1)  # Warms up.
-        for name, work, clients, is_hot in ETCD_ROWS:
-            turns = [
-                turn(work, clients, is_hot, plan.sizes.seconds) for _ in range(plan.sizes.runs)
-            ]
-            stores = list(zip(*turns, strict=True))
-            rates = [median(it["per_second"] for it in runs) for runs in stores]
-            tails = [median(it["latency_micros"]["p99"] for it in runs) for runs in stores]
-            both = "/".join(f"{it / 1e3:.1f}" for it in tails)
-            rows.append(row(name, *(f"{it:,.0f}" for it in rates), ratio(*rates), both))
-        server = Path(f"/proc/{cluster.processes.started[-1].pid}/exe").resolve()
-        return {"rows": rows, "version": version(server), "keys": beside_etcd.KEYS}
 
 
 def valkey(plan: Plan) -> Figures:
@@ -71,7 +32,7 @@ def valkey(plan: Plan) -> Figures:
 
 
 def redis(plan: Plan) -> Figures:
-    keys, seconds = min(KEYS, plan.sizes.bulk_keys), plan.sizes.seconds / 3
+    keys, seconds = min(KEYS, plan.sizes.bulk_keys), plan.sizes.peer_seconds
     with plan.cluster(keys=0) as (cluster, folder):
         return {
             "rows": beside_redis.rows(cluster, folder, keys, seconds, plan.sizes.runs),
@@ -109,7 +70,7 @@ def garage(plan: Plan) -> Figures:
         for bucket in both:
             bucket.fill()
         # Reads come first: after wrk's PUTs, some of which it cuts off, Garage fails some GETs.
-        small_gets = (partial(it.small, "GET", 64, plan.sizes.seconds) for it in both)
+        small_gets = (partial(it.small, "GET", 64, plan.sizes.peer_seconds) for it in both)
         gets = plan.in_turns("4 KiB GETs/s", *small_gets)
         for method in ["PUT", "GET"]:
             moves = (partial(move, method == "PUT", [it.signed(method, "large")]) for it in both)
@@ -117,7 +78,7 @@ def garage(plan: Plan) -> Figures:
         uploads = (partial(it.multipart, mib) for it in both)
         rows.append(plan.in_turns("Multipart upload, MB/s", *uploads))
         # With 64 clients, one of Garage's PUTs can outlast a run.
-        small_puts = (partial(it.small, "PUT", 8, plan.sizes.seconds) for it in both)
+        small_puts = (partial(it.small, "PUT", 8, plan.sizes.peer_seconds) for it in both)
         rows += [gets, plan.in_turns("4 KiB PUTs/s, 8 clients", *small_puts)]
         figures: Figures = {"rows": rows, "objects": OBJECTS}
 

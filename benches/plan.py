@@ -35,10 +35,14 @@ class Sizes:
     bulk_keys: int = size(1_000_000, "keys to list, rebalance and back up")
     background_keys: int = size(150_000, "keys in `background`")
     keyspaces: int = size(200, "keyspaces to create")
+    peer_seconds: int = size(10, "length of a run beside Cassandra, etcd, Valkey or Garage")
+    peer_keys: int = size(300_000, "keys beside Cassandra and etcd")
+    warm_up_seconds: int = size(480, "load that warms up Cassandra's JVMs")
+    idle_seconds: int = size(300, "longest wait until Dunlin and Cassandra or etcd are idle")
 
 
-QUICK = Sizes(1, 1, 16, 50_000, 100_000, 20_000, 10_000, 13)
-LARGE = Sizes(5, 3, 512, 100_000_000, 20_000_000, 5_000_000, 300_000, 2_000)
+QUICK = Sizes(1, 1, 16, 50_000, 100_000, 20_000, 10_000, 13, 1, 500, 1, 1)
+LARGE = Sizes(5, 3, 512, 100_000_000, 20_000_000, 5_000_000, 300_000, 2_000, 30, 1_000_000)
 
 
 @dataclass

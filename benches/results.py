@@ -48,6 +48,7 @@ def check_alike(results: dict[str, Result]) -> None:
     for name, it in results.items():
         setup = f"commit {it.commit[:12]}, binary {it.program_sha256[:12]}, {it.machine}, "
         setup += f"--runs {it.sizes['runs']} --seconds {it.sizes['seconds']}"
+        setup += f" --peer-seconds {it.sizes.get('peer_seconds')}"
         setups.setdefault(setup, []).append(name)
     if len(setups) > 1:
         listed = "".join(f"\n  {' '.join(names)}: {setup}" for setup, names in setups.items())

@@ -34,16 +34,40 @@ def test_a_page_states_sizes_disturbances_and_gaps(tmp_path: Path) -> None:
     assert "## etcd The part `etcd` was not measured" in page
 
 
+def measured(ratios: dict[str, str], **figures: object) -> Result:
+    rows = [row(name, 1, 1, it, "", "") for name, it in ratios.items()]
+    common = {"rows": rows, "version": "1", "cas_keys": 1, "busy_starts": ""}
+    return replace(JOIN, figures=common | figures)
+
+
 def test_the_readme_shows_a_peer_that_is_ahead() -> None:
-    rows = [row(name, 1, 4, ratio(1, 4), "") for name in pages.HEADLINES["etcd"][-1]]
-    etcd = replace(JOIN, figures={"rows": rows, "version": "3", "keys": 1})
-    files = pages.render({"etcd": etcd}, [])
-    assert "put **0.25×**" in files["README.md"]
+    files = pages.render({"etcd": measured({"Put": ratio(1, 4)})}, ["cassandra"])
+    assert "| etcd | Put: **0.25×** |" in files["README.md"]
     assert "0.25×" in files["docs/peers.svg"]
+    assert "## Performance\n\nThree nodes" in files["README.md"]
+
+
+def test_the_readme_leads_with_cassandra_and_shows_the_worst_and_best_row() -> None:
+    ratios = {"YCSB A": "7.0", "Sustained overwrites": "2.0", "Compare-and-set": "9.0"}
+    ratios |= {"Frozen node": "0.50", "YCSB C": "1,000", "Overload": ratio(1, 0)}
+    cassandra = measured(ratios, sustained_seconds=30, speculation_millis=20)
+    files = pages.render({"etcd": measured({"Put": "3.0"}), "cassandra": cassandra}, [])
+    readme = " ".join(files["README.md"].split())
+    assert "## Performance Dunlin has **7.0×** the throughput of Cassandra" in readme
+    assert "Three JVMs on two cores are Cassandra's worst case" in readme
+    assert "| Cassandra | Frozen node: **0.50×** | YCSB C: **1,000×** | | etcd |" in readme
+    assert "token-range scan" in files["docs/BENCHMARKS.md"]
+
+
+def test_a_doubtful_row_may_be_the_worst_but_never_the_best() -> None:
+    ratios = {"Large GET, MB/s": "3.0"} | dict(zip(pages.DOUBTFUL, ["40", "0.50"], strict=True))
+    assert pages.extremes("Garage", ratios) == row(
+        "Garage", "4 KiB PUTs/s, 8 clients: **0.50×**", "Large GET, MB/s: **3.0×**"
+    )
 
 
 def test_every_part_has_a_section() -> None:
-    assert pages.templates().keys() == {"readme", "head", *compare.PARTS}
+    assert pages.templates().keys() == {"lead", "readme", "head", *compare.PARTS}
 
 
 def test_a_part_may_fail_or_hang() -> None:
