@@ -146,7 +146,7 @@ fn parse_range(text: &str) -> Result<Range<u64>, String> {
 
 fn main() -> ExitCode {
     let arguments = Arguments::parse();
-    if arguments.large.scale || arguments.latencies.is_some() {
+    if arguments.large.scale || arguments.large.traffic.is_some() || arguments.latencies.is_some() {
         let seed = arguments.seed.unwrap_or(0);
         let reported = match &arguments.latencies {
             Some(folder) => latencies::report(seed, folder),

@@ -1,11 +1,12 @@
-//! `--scale`: measures a large cluster, and writes the tables of docs/scale.md.
+//! `--scale`: measures a large cluster, and writes the tables of docs/scale.md. `--traffic`
+//! counts messages and packets per key.
 
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::value_parser;
-use dunlin_sim::trial::scale::{Cost, Measured, Scale};
+use dunlin_sim::trial::scale::{Cost, KeyCosts, Measured, Scale};
 use rustix::time::{ClockId, clock_gettime};
 use serde_json::{Value, json};
 
@@ -13,6 +14,8 @@ use crate::say;
 
 const BEGIN: &str = "<!-- scale: written by dunlin-hunt -->";
 const END: &str = "<!-- end of scale -->";
+/// Keeps `--traffic 100` to a minute or two of CPU time.
+const KEYS_PER_NODE: usize = 400;
 
 #[derive(clap::Args)]
 #[command(next_help_heading = "A large cluster")]
@@ -36,10 +39,21 @@ pub(crate) struct Options {
     /// Also replace the tables between the markers in this file, such as docs/scale.md
     #[arg(long, value_name = "FILE", requires = "scale")]
     write: Option<PathBuf>,
+    /// Count messages and packets per key instead, in a cluster of N nodes in one region
+    #[arg(long, value_name = "N", value_parser = value_parser!(u8).range(3..=100), conflicts_with_all = ["scale", "json", "seeds", "hours", "trace", "turmoil", "threads", "goal", "with", "without", "days", "regions", "latencies", "canary"])]
+    pub(crate) traffic: Option<u8>,
+    /// With --traffic: number of nodes that share a host label. The last machine has the rest
+    #[arg(long, value_name = "N", requires = "traffic", default_value_t = 1, value_parser = value_parser!(u8).range(1..=100))]
+    per_machine: u8,
 }
 
 /// Measures, and prints the result as Markdown or JSON.
 pub(crate) fn report(options: &Options, seed: u64, is_json: bool) -> Result<(), String> {
+    if let Some(nodes) = options.traffic.map(usize::from) {
+        let (per_machine, keys) = (usize::from(options.per_machine), nodes * KEYS_PER_NODE);
+        say(&KeyCosts::measure(nodes, per_machine, keys, seed)?.to_string());
+        return Ok(());
+    }
     // A wrong file should not cost a whole run.
     options.write.as_deref().map(read_page).transpose()?;
     let mut scale = Scale::default();

@@ -154,6 +154,8 @@ fn wrong_arguments_are_refused() {
         &["--scale", "--keys", "0"],
         &["--scale", "--cover"],
         &["--nodes", "20"],
+        &["--traffic", "2"],
+        &["--per-machine", "16"],
         &["--regions", "--days", "1"],
         &["--latencies", "docs", "--regions"],
     ] {

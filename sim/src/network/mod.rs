@@ -108,6 +108,7 @@ impl SharedNetwork {
             sites: BTreeMap::new(),
             last: BTreeMap::new(),
             numbered: 0,
+            packets: BTreeMap::new(),
             is_steady: false,
             cost_per_byte: Duration::ZERO,
             busy_until: BTreeMap::new(),
@@ -139,6 +140,8 @@ pub(crate) struct Network {
     last: BTreeMap<(Site, Site), Tick>,
     /// Number of packets so far.
     numbered: u64,
+    /// Number of packets sent on each path.
+    pub(crate) packets: BTreeMap<(Site, Site), u64>,
     /// Whether packets take on average as long as their distance says, for measurements.
     pub(crate) is_steady: bool,
     /// How long a node works on each byte that it receives, which gives it a capacity.
@@ -248,6 +251,7 @@ impl Network {
             self.traffic.dropped += 1;
             return [None, None];
         };
+        *self.packets.entry((from, to)).or_default() += 1;
         let mut numbers = [from.number(), to.number(), len as u64, 0];
         if let Some(why) = self.swallows(from, to) {
             self.traffic.dropped += 1;

@@ -55,6 +55,8 @@ pub(crate) struct Shape {
     pub(crate) partitioning: Partitioning,
     /// The number of zones, which the machines take in turn.
     pub(crate) zones: usize,
+    /// The number of consecutive founders that share a host label.
+    pub(crate) per_host: usize,
 }
 
 impl Default for Shape {
@@ -62,6 +64,7 @@ impl Default for Shape {
         Self {
             partitioning: Partitioning::new(6).expect("64 partitions are allowed"),
             zones: usize::MAX,
+            per_host: 1,
         }
     }
 }
@@ -69,6 +72,11 @@ impl Default for Shape {
 impl Shape {
     fn zone_of(self, node: usize) -> String {
         format!("z{}", (node - 1) % self.zones + 1)
+    }
+
+    /// Returns the first node that has the same host label as this one.
+    pub(crate) fn first_on_host(self, node: usize) -> usize {
+        node - (node - 1) % self.per_host
     }
 }
 
@@ -340,7 +348,7 @@ fn founders(addresses: &[SocketAddr], regions: Option<&Regions>, shape: Shape) -
             .map_or(ONLY_REGION, |regions| regions.name_of(i + 1))
             .to_owned(),
         zone: shape.zone_of(i + 1),
-        host: address.ip().to_string(),
+        host: addresses[shape.first_on_host(i + 1) - 1].ip().to_string(),
         weight: 64,
         data: DataId::UNKNOWN,
         is_leaving: false,

@@ -157,6 +157,8 @@ pub struct Counters {
     pub collected_keys: u64,
     /// Requests, replies and datagrams that it has received from peers.
     pub peer_messages: u64,
+    /// Requests that it has received from clients. A batch counts once.
+    pub client_requests: u64,
 }
 
 impl Counters {

@@ -19,7 +19,7 @@ pub(super) fn key(prefix: &str, number: usize) -> String {
 }
 
 /// Returns the value of a key. It does not compress.
-fn value(key: &str) -> Vec<u8> {
+pub(super) fn value(key: &str) -> Vec<u8> {
     let mut value = vec![0; VALUE_BYTES];
     blake3::Hasher::new()
         .update(key.as_bytes())

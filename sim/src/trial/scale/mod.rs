@@ -1,8 +1,9 @@
 //! Measures a large cluster in three regions: while it is idle, loses a zone, gets it back, and
-//! adds a node. docs/scale.md has the method.
+//! adds a node. docs/scale.md has the method. [`KeyCosts`] counts the traffic per key.
 
 mod cost;
 mod data;
+mod traffic;
 
 use std::time::Duration;
 
@@ -14,6 +15,7 @@ pub use self::cost::Cost;
 use self::cost::{Reading, running};
 pub use self::data::Lane;
 use self::data::{RECORD_BYTES, Work};
+pub use self::traffic::KeyCosts;
 use super::latencies::REGIONS;
 use crate::cluster::{Cluster, Net, Result};
 use crate::machine::sees_all;
@@ -119,6 +121,7 @@ impl Scale {
         let shape = Shape {
             partitioning: Partitioning::new(self.partition_bits).map_err(|it| it.to_string())?,
             zones: REGIONS.len() * ZONES,
+            per_host: 1,
         };
         let cluster = Cluster::new(self.nodes)
             .regions(REGIONS)

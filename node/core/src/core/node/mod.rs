@@ -407,7 +407,10 @@ impl Node {
                 rights,
                 version,
                 request,
-            } => self.serve_client(judging, reply_to, &rights, version, request, out),
+            } => {
+                self.counters.client_requests += 1;
+                self.serve_client(judging, reply_to, &rights, version, request, out);
+            }
             Input::Traced { .. } => {}
             Input::FormatStored(format) => self.format = self.format.max(format),
             Input::Datagram { from, bytes } => {
