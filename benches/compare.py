@@ -28,6 +28,7 @@ import overload
 import pages
 import peer_parts
 import results
+import steady
 from peers import installed, output
 from plan import LARGE, QUICK, ROOT, Figures, Plan, Sizes
 from results import Result, sha256
@@ -77,6 +78,7 @@ PARTS = {
     "wan": Part(cluster_parts.wan),
     # It frees gigabytes at its end, which can stall a VM's disk, so it comes last.
     "growth": Part(partial(cluster_parts.grow, nodes=3, factor=1)),
+    "steady": Part(steady.measure, ("cc",), is_default=False),
     "valkey": Part(peer_parts.valkey, ("valkey-server",), is_default=False),
     "batches": Part(cluster_parts.batched, ("wrk",), is_default=False),
     "one-node": Part(partial(cluster_parts.grow, nodes=1, factor=5), is_default=False),

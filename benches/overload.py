@@ -29,12 +29,19 @@ def measure(plan: Plan) -> Figures:
     return {"rows": rows, "overload.svg": svg}
 
 
-def panel(left: int, title: str, values: list[float], mark: float) -> list[str]:
+def panel(
+    left: int,
+    title: str,
+    values: list[float],
+    mark: float,
+    places: tuple[float, ...] = LOADS,
+    axis: str = "Offered load / capacity",
+) -> list[str]:
     """Returns the SVG elements of one line chart, with a dashed line at `mark`."""
-    top = 1.1 * max(mark, *values)
+    top, end = 1.1 * max(mark, *values) or 1, places[-1]
 
-    def x(load: float) -> int:
-        return round(left + 45 + 90 * load)
+    def x(place: float) -> int:
+        return round(left + 45 + 270 * place / end)
 
     def y(value: float) -> int:
         return round(185 - 155 * value / top)
@@ -42,13 +49,13 @@ def panel(left: int, title: str, values: list[float], mark: float) -> list[str]:
     def text(across: int, down: int, words: object, anchor: str) -> str:
         return f'<text x="{across}" y="{down}" text-anchor="{anchor}">{words}</text>'
 
-    points = " ".join(f"{x(load)},{y(it)}" for load, it in zip(LOADS, values, strict=True))
+    points = " ".join(f"{x(place)},{y(it)}" for place, it in zip(places, values, strict=True))
     return [
         text(x(0), 18, title, "start"),
-        text(x(1.5), 222, "Offered load / capacity", "middle"),
-        *(text(x(it), 202, it, "middle") for it in range(4)),
+        text(x(end / 2), 222, axis, "middle"),
+        *(text(x(end * it / 3), 202, f"{end * it / 3:.3g}", "middle") for it in range(4)),
         *(text(x(0) - 6, y(it) + 4, f"{it:g}", "end") for it in (0, mark)),
-        f'<path d="M{x(0)} {y(top)}V{y(0)}H{x(3)}" fill="none" stroke="#7a828e"/>',
-        f'<path d="M{x(0)} {y(mark)}H{x(3)}" stroke="#7a828e" stroke-dasharray="3 4"/>',
+        f'<path d="M{x(0)} {y(top)}V{y(0)}H{x(end)}" fill="none" stroke="#7a828e"/>',
+        f'<path d="M{x(0)} {y(mark)}H{x(end)}" stroke="#7a828e" stroke-dasharray="3 4"/>',
         f'<polyline points="{points}" fill="none" stroke="#2f81f7" stroke-width="2"/>',
     ]
