@@ -1,5 +1,6 @@
 //! Turns single operations that begin at the same moment into batches.
 
+use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU8, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
@@ -21,7 +22,7 @@ const MIN_TIMEOUT: Duration = Duration::from_secs(1);
 const SLOW: Duration = Duration::from_millis(50);
 /// How long operations go singly after a batch was slow, or left over a quarter of its keys open.
 const PAUSE: Duration = Duration::from_secs(1);
-/// With this many gets or writes in flight, a client counts as busy.
+/// With this many operations of a class in flight, a client counts as busy.
 const BUSY: usize = 16;
 /// A busy client's batch waits at most this long for more operations.
 const GATHER: Duration = Duration::from_millis(2);
@@ -42,12 +43,12 @@ pub(super) struct AutoBatches {
     mode: AtomicU8,
     /// The tick from which operations are batched.
     from: AtomicU64,
-    /// For gets, and for writes.
-    lanes: [Lane; 2],
+    lanes: Mutex<BTreeMap<LoadClass, Arc<Lane>>>,
     /// Each batch belongs to the task that will send it.
     open: Mutex<Vec<Weak<Mutex<Option<OpenBatch>>>>>,
 }
 
+/// The operations of one class. Those of other classes, and so of other tenants, never delay them.
 #[derive(Debug, Default)]
 struct Lane {
     /// The operations in flight that a batch could carry.
@@ -58,7 +59,7 @@ struct Lane {
 }
 
 /// Counts an operation as in flight.
-pub(super) struct Counted<'a>(&'a Lane);
+pub(super) struct Counted(Arc<Lane>);
 
 struct OpenBatch {
     keyspace: KeyspaceId,
@@ -67,6 +68,12 @@ struct OpenBatch {
     /// The earliest deadline of its operations.
     deadline: Tick,
     members: Vec<(BatchItem, oneshot::Sender<ItemAttempt>)>,
+}
+
+impl AutoBatches {
+    pub(super) fn retain(&self, exists: impl Fn(KeyspaceId) -> bool) {
+        lock(&self.lanes).retain(|class, _| exists(class.keyspace));
+    }
 }
 
 impl Lane {
@@ -85,7 +92,7 @@ impl Lane {
     }
 }
 
-impl Drop for Counted<'_> {
+impl Drop for Counted {
     fn drop(&mut self) {
         self.0.in_flight.fetch_sub(1, Ordering::SeqCst);
         self.0.wake_if_ready();
@@ -98,14 +105,15 @@ impl Core {
     }
 
     /// Lets a batch make the first attempt of an operation, if it can. Returns the topology of that
-    /// attempt, and its future result. The caller keeps `counted` until the operation ends.
-    pub(super) fn join_batch<'a>(
-        self: &'a Arc<Self>,
+    /// attempt, and its future result. A get that goes singly because the client is not busy
+    /// stays `counted` until it ends.
+    pub(super) fn join_batch(
+        self: &Arc<Self>,
         operation: &Operation,
         options: RequestOptions,
         (now, timeout): (Tick, Duration),
         expires_at: Option<Millis>,
-        counted: &mut Option<Counted<'a>>,
+        counted: &mut Option<Counted>,
     ) -> Option<(Arc<Topology>, impl Future<Output = ItemAttempt> + use<>)> {
         let (batches, is_write) = (&self.auto_batches, operation.action.is_write());
         let mode = batches.mode.load(Ordering::Relaxed);
@@ -131,10 +139,13 @@ impl Core {
         {
             return None;
         }
-        let lane = &batches.lanes[usize::from(is_write)];
+        let class = LoadClass::of(operation.keyspace, is_write, options.consistency)?;
+        let lane = lock(&batches.lanes).entry(class).or_default().clone();
         let in_flight = lane.in_flight.fetch_add(1, Ordering::SeqCst) + 1;
-        *counted = Some(Counted(lane));
-        if !takes_all && in_flight < BUSY {
+        let member = Counted(lane);
+        // The requests of other keyspaces would wait behind whole batches.
+        if !takes_all && (in_flight < BUSY || self.has_neighbors(operation.keyspace)) {
+            *counted = Some(member);
             return None;
         }
         let (sender, attempt) = oneshot::channel();
@@ -146,16 +157,17 @@ impl Core {
         let mut shared = RequestOptions::at(options.consistency);
         shared.is_default = options.is_default;
         self.enqueue(
-            operation.keyspace,
+            (operation.keyspace, &member.0),
             topology,
             shared,
             now + timeout,
             (item, sender),
         )?;
-        lane.wake_if_ready();
+        member.0.wake_if_ready();
         // Only the end of its runtime stops the batch's task.
         let abandoned = |_| ItemAttempt::unsent_as(BatchResult::Unknown);
         Some((topology.clone(), async move {
+            let _member = member;
             attempt.await.unwrap_or_else(abandoned)
         }))
     }
@@ -164,14 +176,13 @@ impl Core {
     /// protect themselves against hot keys only among single operations.
     fn enqueue(
         self: &Arc<Self>,
-        keyspace: KeyspaceId,
+        (keyspace, lane): (KeyspaceId, &Arc<Lane>),
         topology: &Arc<Topology>,
         options: RequestOptions,
         deadline: Tick,
         member: (BatchItem, oneshot::Sender<ItemAttempt>),
     ) -> Option<()> {
         let is_write = member.0.action.is_write();
-        let gathered = &self.auto_batches.lanes[usize::from(is_write)].gathered;
         let is_alike = |it: &&mut OpenBatch| {
             (it.keyspace, it.options) == (keyspace, options)
                 && Arc::ptr_eq(&it.topology, topology)
@@ -186,7 +197,7 @@ impl Core {
                 }
                 batch.deadline = batch.deadline.min(deadline);
                 batch.members.push(member);
-                gathered.fetch_add(1, Ordering::SeqCst);
+                lane.gathered.fetch_add(1, Ordering::SeqCst);
                 return Some(());
             }
         }
@@ -199,30 +210,35 @@ impl Core {
             members,
         };
         let batch = Arc::new(Mutex::new(Some(batch)));
-        gathered.fetch_add(1, Ordering::SeqCst);
+        lane.gathered.fetch_add(1, Ordering::SeqCst);
         open.retain(|it| it.strong_count() > 0);
         open.push(Arc::downgrade(&batch));
         drop(open);
         // The tasks that are ready now run first, and may join.
-        tokio::spawn(boxed(self.clone().send_open(batch, is_write)));
+        tokio::spawn(boxed(self.clone().send_open(batch, keyspace, lane.clone())));
         Some(())
     }
 
-    async fn send_open(self: Arc<Self>, shared: Arc<Mutex<Option<OpenBatch>>>, is_write: bool) {
-        let lane = &self.auto_batches.lanes[usize::from(is_write)];
+    async fn send_open(
+        self: Arc<Self>,
+        shared: Arc<Mutex<Option<OpenBatch>>>,
+        keyspace: KeyspaceId,
+        lane: Arc<Lane>,
+    ) {
         let ready = lane.ready.notified();
-        if !lane.is_ready() {
+        if !lane.is_ready() && !self.has_neighbors(keyspace) {
             let _ = tokio::time::timeout(GATHER, ready).await;
         }
         let batch = lock(&shared).take().expect("only this task takes it");
         drop(shared);
         lane.gathered
             .fetch_sub(batch.members.len(), Ordering::SeqCst);
+        let is_write = batch.members[0].0.action.is_write();
         let class = LoadClass::of(batch.keyspace, is_write, batch.options.consistency);
         let entry = class
             .filter(|_| batch.members.len() > 1)
             .zip(Some(Ticket::batch(batch.members.len())));
-        let slot = self.enter_gate(entry, batch.deadline).await;
+        let mut slot = self.enter_gate(entry, batch.deadline).await;
         // A cancelled write must not get a later id than its caller's next one.
         let waiting = batch.members.into_iter().filter(|(_, it)| !it.is_closed());
         let (items, senders): (Vec<_>, Vec<_>) = waiting.unzip();
@@ -235,7 +251,7 @@ impl Core {
             timeout: batch.deadline.since(began),
             is_observed: true,
             is_background: false,
-            has_slot: true,
+            is_automatic: true,
         };
         let attempts = if items.len() < 2 || slot.is_err() {
             vec![ItemAttempt::unsent_as(BatchResult::Skipped); items.len()]
@@ -245,9 +261,14 @@ impl Core {
             let is_open =
                 |it: &&ItemAttempt| matches!(it.result, BatchResult::Skipped | BatchResult::Tried);
             let (open, now) = (attempts.iter().filter(is_open).count(), self.ticks.now());
-            let has_failed = now.since(began) > SLOW || open > items.len().div_ceil(4);
+            let failure = attempts.iter().find_map(|it| it.failure);
+            if let (Ok(Some(slot)), Some(status)) = (&mut slot, failure) {
+                slot.note_failed_batch(status);
+            }
+            let (is_slow, is_open) = (now.since(began) > SLOW, open > items.len().div_ceil(4));
             // Single operations would only add to an overload.
-            if has_failed && !self.gates.is_queueing(class) {
+            let is_overload = (is_slow || failure.is_some()) && self.gates.is_queueing(class);
+            if (is_slow || is_open) && !is_overload {
                 self.auto_batches
                     .from
                     .store((now + PAUSE).0, Ordering::Relaxed);

@@ -11,7 +11,7 @@ use dunlin_protocol::{
     RequestOptions, Stamp, Status, Tick, Ticket, Topology, Version,
 };
 
-use super::gates::{SHED, Slot};
+use super::gates::SHED;
 use super::{Core, OPERATION_BYTES, Shape};
 use crate::attempts::{Attempts, STALE_STAMP, Step, is_stale, ttl_until};
 use crate::net::connection::Connection;
@@ -36,8 +36,8 @@ pub(crate) struct BatchTerms {
     /// Whether the observer has already seen the operations begin.
     pub(crate) is_observed: bool,
     pub(crate) is_background: bool,
-    /// Whether the operations have a slot already.
-    pub(crate) has_slot: bool,
+    /// Whether they are single operations, whose batch has a slot already.
+    pub(crate) is_automatic: bool,
 }
 
 pub(crate) struct BatchItem {
@@ -70,6 +70,8 @@ pub(crate) struct ItemAttempt {
     pub(crate) number: Option<u64>,
     /// The coordinator, if it has run out of time.
     pub(crate) timed_out: Option<NodeId>,
+    /// Why its whole batch has failed, if it was refused or not answered.
+    pub(super) failure: Option<Status>,
     /// Whether it was not sent, because the cluster has no capacity for its batch.
     is_shed: bool,
 }
@@ -156,7 +158,7 @@ impl Core {
     ) -> Option<Vec<ItemAttempt>> {
         let (node, count) = (group.node, group.items.len());
         let deadline = self.ticks.now() + terms.timeout;
-        let class = (terms.class(&items[group.items[0]])).filter(|_| !terms.has_slot);
+        let class = (terms.class(&items[group.items[0]])).filter(|_| !terms.is_automatic);
         let ticket = Ticket::batch(count).with_bytes(group.bytes);
         let Ok(mut slot) = self.enter_gate(class.zip(Some(ticket)), deadline).await else {
             let mut shed = ItemAttempt::unsent_as(BatchResult::Skipped);
@@ -201,13 +203,24 @@ impl Core {
         let shape =
             Shape::of(&first, &terms.topology).filter(|_| regional.is_none_or(|it| it.is_local()));
         let shape = shape.map(|it| it.with_bytes(group.weight()));
+        let mut failure = None;
         let results = self
-            .exchange_batch(&connection, batch, shape, sent..until, &mut slot)
+            .exchange_batch(
+                &connection,
+                (batch, terms),
+                shape,
+                sent..until,
+                &mut failure,
+            )
             .await;
+        if let Some((slot, status)) = slot.as_mut().zip(failure) {
+            slot.note_failed_batch(status);
+        }
         let results = results.unwrap_or_else(|| vec![BatchResult::Skipped; count]);
         let is_late = self.ticks.now().since(sent).as_millis() >= first.timeout_millis.into();
         let attempt = |(index, result)| ItemAttempt {
             timed_out: is_late.then_some(node),
+            failure,
             is_shed: false,
             result,
             op_id: if first.op_id.is_zero() {
@@ -243,13 +256,13 @@ impl Core {
     async fn exchange_batch(
         self: &Arc<Self>,
         connection: &Connection,
-        batch: Batch,
+        (batch, terms): (Batch, &BatchTerms),
         shape: Option<Shape>,
         Range {
             start: sent,
             end: until,
         }: Range<Tick>,
-        slot: &mut Option<Slot>,
+        failure: &mut Option<Status>,
     ) -> Option<Vec<BatchResult>> {
         let (node, count, op_id, is_write) = (
             connection.node,
@@ -257,8 +270,9 @@ impl Core {
             batch.op_id,
             batch.is_write(),
         );
+        let is_bulk = is_write || !terms.is_automatic;
         let pending = connection
-            .batch(batch, self.options.max_bytes_in_flight as usize)
+            .batch(batch, is_bulk, self.options.max_bytes_in_flight as usize)
             .ok()?;
         self.sent.fetch_add(count as u64, Ordering::Relaxed);
         let timing = shape.and_then(|it| self.avoidance.time(node, it));
@@ -270,9 +284,7 @@ impl Core {
         let in_doubt = || is_write.then(|| vec![BatchResult::Tried; count]);
         let Some(reply) = reply else {
             self.session().unanswered(node, now);
-            if let Some(slot) = slot {
-                slot.note(Status::Timeout, Duration::ZERO);
-            }
+            *failure = Some(Status::Timeout);
             return in_doubt();
         };
         self.saw_epoch(reply.epoch);
@@ -289,10 +301,7 @@ impl Core {
                 Some(body.results)
             }
             ReplyBody::Outcome(refusal) if !refusal.status.is_indefinite() => {
-                if refusal.status == Status::Overloaded {
-                    slot.as_mut()?.note_refusal(Duration::MAX);
-                }
-                slot.as_mut()?.note(refusal.status, Duration::ZERO);
+                *failure = Some(refusal.status);
                 None
             }
             _ => in_doubt(),
@@ -362,6 +371,7 @@ impl ItemAttempt {
             op_id: OpId::ZERO,
             number: None,
             timed_out: None,
+            failure: None,
             is_shed: false,
         }
     }

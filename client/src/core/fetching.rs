@@ -249,7 +249,9 @@ impl Core {
             *names = Arc::new(newer);
             self.pool.retain(|node| topology.member(node).is_some());
             self.bulk.retain(|node| topology.member(node).is_some());
-            (self.gates).retain(|keyspace| topology.keyspace(keyspace).is_some());
+            let exists = |keyspace| topology.keyspace(keyspace).is_some();
+            self.gates.retain(exists);
+            self.auto_batches.retain(exists);
             self.avoidance
                 .retain(|node| topology.member(node).is_some());
             self.session()

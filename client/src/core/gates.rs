@@ -265,6 +265,14 @@ impl Slot {
         }
     }
 
+    /// Notes that a whole batch was refused, or has timed out.
+    pub(super) fn note_failed_batch(&mut self, status: Status) {
+        if status == Status::Overloaded {
+            self.note_refusal(Duration::MAX);
+        }
+        self.note(status, Duration::ZERO);
+    }
+
     /// Like `note`. The attempts of a request that has timed out still load the link and the
     /// cluster, so they keep the slot until one is answered, for a bounded time.
     pub(super) fn end(mut self, status: Status, timeout: Duration, flights: &mut Flights) {

@@ -187,9 +187,15 @@ impl Connection {
         })
     }
 
-    /// Like [`operate`](Self::operate), for a batch. Single requests never wait behind batches.
-    pub(crate) fn batch(&self, batch: Batch, capacity: usize) -> Result<PendingReply, Closed> {
-        let (id, lane) = (self.new_id(), 1);
+    /// Like [`operate`](Self::operate), for a batch. Single requests never wait behind one that
+    /// `is_bulk`.
+    pub(crate) fn batch(
+        &self,
+        batch: Batch,
+        is_bulk: bool,
+        capacity: usize,
+    ) -> Result<PendingReply, Closed> {
+        let (id, lane) = (self.new_id(), usize::from(is_bulk));
         match &self.carrier {
             Carrier::Quic(_, lanes) => self.queue(&lanes[lane], id, capacity, |out| {
                 ClientRequest::Batch(batch).write(out, id)

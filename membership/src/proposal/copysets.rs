@@ -31,7 +31,7 @@ pub(super) fn regroup(draft: &mut Draft) {
                 .step_by(group.len())
                 .copied()
                 .collect();
-            let primary = SplitMix::new(*partition as u64).draw() % spread.replicas as u64;
+            let primary = hash(*partition) % spread.replicas as u64;
             list.rotate_left(primary as usize);
         }
     }
@@ -45,13 +45,20 @@ pub(super) fn smallest_first(draft: &Draft) -> Vec<usize> {
     copysets.concat()
 }
 
-/// Groups the partitions whose keys have the same elements.
+/// Groups the partitions whose keys have the same elements. Each group is shuffled, so that work
+/// in partition order, such as a restore, reaches all copysets at once.
 fn group_by(lists: &[Vec<usize>], key: impl Fn(&[usize]) -> Vec<usize>) -> Vec<Vec<usize>> {
     let mut groups = BTreeMap::<Vec<usize>, Vec<usize>>::new();
-    for (partition, list) in lists.iter().enumerate() {
-        let mut key = key(list);
+    let mut shuffled: Vec<usize> = (0..lists.len()).collect();
+    shuffled.sort_by_key(|partition| hash(*partition));
+    for partition in shuffled {
+        let mut key = key(&lists[partition]);
         key.sort_unstable();
         groups.entry(key).or_default().push(partition);
     }
     groups.into_values().collect()
+}
+
+fn hash(partition: usize) -> u64 {
+    SplitMix::new(partition as u64).draw()
 }

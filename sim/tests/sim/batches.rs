@@ -127,6 +127,28 @@ fn only_gets_of_a_busy_client_are_batched_by_default() {
 }
 
 #[test]
+fn gets_of_a_hot_key_make_no_other_get_wait_for_a_batch() {
+    Cluster::new(3).seeds(0..1).run(async |net| {
+        let client = batching(net.client().await?).await?;
+        let mut readers = tokio::task::JoinSet::new();
+        let mut means = Vec::new();
+        for _ in 0..2 {
+            let began = net.elapsed();
+            for _ in 0..20 {
+                client.get("other").await?;
+            }
+            means.push((net.elapsed() - began) / 20);
+            for _ in 0..64 {
+                let client = client.clone();
+                readers.spawn_local(async move { while client.get("hot").await.is_ok() {} });
+            }
+        }
+        assert!(means[1] < means[0] + Duration::from_millis(1), "{means:?}");
+        Ok(())
+    });
+}
+
+#[test]
 fn concurrent_requests_share_a_batch_and_keep_their_results() {
     Cluster::new(3).seeds(0..1).run(async |net| {
         let client = batching(net.client().await?).await?;

@@ -66,16 +66,28 @@ fn the_throttled_uploads_of_a_keyspace_hold_up_no_others_of_their_client() {
 #[test]
 #[ignore = "long"]
 fn a_saturating_client_keeps_its_queue_short_beside_another_keyspace() {
+    saturate_beside_another_keyspace(false);
+    saturate_beside_another_keyspace(true);
+}
+
+fn saturate_beside_another_keyspace(reads: bool) {
     cluster().run(async |net| {
         let noisy = tenant(&net, &net.client().await?, "noisy", &[]).await?;
         let (quiet, mut writers) = (net.client().await?, JoinSet::<Result>::new());
         quiet.put("k", "1").await?;
+        for key in 0..400 {
+            noisy.put(format!("{key}"), vec![7; 1_000]).await?;
+        }
         net.limit_throughput(2_000_000);
         for key in 0..400 {
             let noisy = noisy.clone();
             writers.spawn_local(async move {
                 loop {
-                    noisy.put(format!("{key}"), vec![7; 1_000]).await?;
+                    if reads {
+                        noisy.get(format!("{key}")).await?;
+                    } else {
+                        noisy.put(format!("{key}"), vec![7; 1_000]).await?;
+                    }
                 }
             });
         }

@@ -318,7 +318,7 @@ impl Draft {
             timeout,
             is_observed: false,
             is_background: self.client.is_background,
-            has_slot: false,
+            is_automatic: false,
         })
     }
 

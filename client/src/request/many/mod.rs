@@ -31,7 +31,8 @@ use crate::value::{IntoBytes, ValueError};
 impl Client {
     /// Sends single gets, plain puts and deletes in batches if they begin at the same moment, like
     /// automatic pipelining in Redis clients. This holds for all clones of the client. By default,
-    /// only gets are batched, and only while 16 or more are in flight.
+    /// only gets are batched, and only while 16 or more are in flight and no other keyspace is
+    /// in use.
     ///
     /// With that many in flight, a batch waits up to 2 ms to collect a quarter of them. Each
     /// request keeps its guarantees and its own result. But it waits for the slowest key of its

@@ -29,6 +29,12 @@ fn founders_have_few_peers() {
 }
 
 #[test]
+fn consecutive_partitions_are_on_different_copysets() {
+    let lists = first(12, &members(12, 3), 3);
+    assert_eq!(rebuilders(&lists[..16]).len(), 12);
+}
+
+#[test]
 fn nodes_of_large_machines_pair_up() {
     let members: Vec<_> = (0..48).map(|at| member(at + 1, 1, at / 16, 128)).collect();
     assert_eq!(most_peers(&first(12, &members, 3)), 2);
