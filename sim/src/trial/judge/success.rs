@@ -49,7 +49,10 @@ impl Case<'_> {
             let contradicts = match status {
                 Status::NotApplied => told == Status::Ok && !self.may_be_lost(op, asked.returned),
                 Status::Ok => {
-                    told != Status::Ok && is_decided(told) && !self.may_return(op, asked.returned)
+                    told != Status::Ok
+                        && is_decided(told)
+                        && !self.may_return(op, asked.returned)
+                        && !(asked.is_repeated && self.was_rolled_back(op, asked.returned))
                 }
                 _ => false,
             };
@@ -105,6 +108,14 @@ impl Case<'_> {
                 it.is_undecided && (write.may_be_retried || is_queried)
             }
         })
+    }
+
+    /// Whether all disks went back to before a write's answer by this time. A retry is then judged
+    /// anew, against an older value.
+    fn was_rolled_back(self, write: &OpRecord, by: Tick) -> bool {
+        let mut rollbacks = self.key.losses.iter().filter(|it| it.is_rollback());
+        rollbacks
+            .any(|it| it.fresh < write.returned && (write.invoked..by).contains(&it.time.start))
     }
 
     /// Whether a read shows what lost replicas had applied, before the survivors refused a retry.

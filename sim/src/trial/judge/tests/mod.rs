@@ -1,5 +1,7 @@
 //! Doctored facts. Each excuse holds only with the fact that it rests on.
 
+mod rollbacks;
+
 use std::time::Duration;
 
 use bytes::Bytes;

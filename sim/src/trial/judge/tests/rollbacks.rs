@@ -1,0 +1,24 @@
+//! Outcome queries and retries across a rollback of all disks.
+
+use super::*;
+
+#[test]
+fn a_rollback_lets_only_a_retry_apply_a_write_that_was_refused_after_the_snapshot() {
+    let mut refused = write(5, Level::Serial, vec![Condition::Absent], Mutation::Delete);
+    refused.outcome = Outcome::of(Status::PreconditionFailed);
+    for (is_repeated, snapshot, is_legal) in [(true, 2, true), (false, 2, false), (true, 7, false)]
+    {
+        refused.asked = Some(Asked {
+            since: at(8),
+            returned: at(25),
+            outcome: Outcome::of(Status::Ok),
+            must_succeed: false,
+            is_repeated,
+        });
+        let mut facts = facts(vec![put(3, Level::Serial), refused.clone()]);
+        facts.keys[0].losses.push(loss(true, snapshot));
+        let found = Findings::of(&facts).violations;
+        let is_broken = found.iter().any(|it| OutcomesHold.is_broken_in(&it.what));
+        assert_eq!(!is_broken, is_legal, "{found:#?}");
+    }
+}
