@@ -46,7 +46,7 @@ pub enum ProposalError {
 ///   zones, and then of a zone's hosts.
 /// - Within these rules, each member holds its share by weight, rounded. And each is the primary,
 ///   the first in the list, of its part of what it holds.
-/// - As little moves as the shares allow. A member that comes for one that goes gets its partitions.
+/// - As little moves as the shares allow. A member that replaces another gets its partitions.
 /// - A first assignment has few copysets, and a change moves the smallest copysets first.
 /// - Where these rules leave a choice, the partition's order on the [`HashRing`](crate::HashRing)
 ///   decides: the first member with capacity fills a free place, and the last one gives a place up.

@@ -31,7 +31,7 @@ const FLOORS: &[(&str, &[&str])] = &[
             "placement proposal swim topology_codec",
         ],
     ),
-    ("membership/src/proposal", &["balance", "draft"]),
+    ("membership/src/proposal", &["balance", "copysets", "draft"]),
     ("membership/src/swim", &["driver", "datagram"]),
     (
         "quorum/src",

@@ -134,8 +134,8 @@ fn proposals_are_the_same_on_every_platform() {
 const GOLDEN: [&str; 4] = [
     "ae6a8c1f08d505f3",
     "b86149e78ee6bcc7",
-    "645bd59e70aa4b13",
-    "a30f828e29524844",
+    "fa1d670980f62acb",
+    "c812018761641b57",
 ];
 
 #[test]

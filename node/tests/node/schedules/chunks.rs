@@ -184,7 +184,8 @@ impl Net {
 fn a_replica_fetches_what_it_lacks_before_it_stores_a_manifest() {
     let mut net = Net::new(5);
     let upload = Upload::new(&net, "k", 1, 5000);
-    let lacking = net.replicas("k")[2];
+    // The coordinator, node 0, sends itself no message that could be held.
+    let lacking = net.replicas("k").into_iter().rfind(|it| *it != 0).unwrap();
     net.hold(move |message| {
         let is_chunk = matches!(&message.body, Body::Request(_, PeerRequest::Register(call))
             if call.keyspace.is_chunks() && matches!(call.request, RegisterRequest::Write { .. }));
@@ -527,12 +528,15 @@ fn a_value_in_chunks_keeps_them_when_its_expiry_changes() {
         ttl_millis: 500,
     };
     let finish = operation("k", write(None, mortal), Level::Quorum);
-    assert_eq!(net.operate(0, finish).status, Status::Ok);
+    let written = net.operate(0, finish);
+    assert_eq!(written.status, Status::Ok);
     let forever = Mutation::Edit {
         edit: Edit::Keep,
         expiry: Expiry::After(0),
     };
-    let kept = net.operate(1, operation("k", write(None, forever), Level::Serial));
+    let mut keep = operation("k", write(None, forever), Level::Serial);
+    keep.seen = written.version;
+    let kept = net.operate(1, keep);
     assert_eq!(kept.status, Status::Ok, "{}", kept.message);
     net.collect(500 + 2 * REPLACED);
     assert_eq!(net.value_of(&upload), Some(upload.value.clone()));
