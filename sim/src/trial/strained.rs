@@ -204,6 +204,28 @@ fn recover_ends_although_a_keeper_that_it_needs_proves_damaged() {
 }
 
 #[test]
+fn recover_salvages_damage_that_was_found_since_the_last_round() {
+    cluster(1, with_small_tables).run(async |net| {
+        let client = net.client().await?;
+        fill(&client, 3).await?;
+        net.sleep(20 * SECOND).await;
+        let statuses = Statuses::ask(&client, client.status().await?, SECOND).await?;
+        let damage = recovery::assess(&client, &statuses).await?;
+        let rot = |step: recovery::Progress<'_>| {
+            let engine = net.world().machine(1).engine().expect("it runs");
+            if matches!(step, recovery::Progress::Accepted) {
+                let all = client.topology().partitioning.all();
+                all.for_each(|it| engine.mark_suspect(it).expect("marks"));
+            }
+        };
+        recovery::accept_loss_with(&client, &damage, rot).await?;
+        net.sleep(5 * SECOND).await;
+        assert_eq!(client.status().await?.suspect_partitions, 0);
+        Ok(())
+    });
+}
+
+#[test]
 fn a_suspicion_of_all_partitions_ends_with_the_last_one() {
     cluster(1, with_small_tables).run(async |net| {
         let client = net.client().await?;

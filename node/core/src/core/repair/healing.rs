@@ -229,10 +229,14 @@ impl Healing {
         replica: &Replica,
     ) -> impl Iterator<Item = Moving> {
         let keyspaces = representatives(gossip);
+        let suspects = replica.engine().suspect_partitions();
+        let epoch = gossip.placement().topology().epoch;
         Self::damaged_partitions(gossip, replica)
             .into_iter()
             .flat_map(move |partition| {
-                let noticed = self.damaged.get(&partition).copied();
+                // What the engine has found since the last step counts, or `recover` would miss it.
+                let fresh = suspects.contains(partition).then_some(epoch);
+                let noticed = self.damaged.get(&partition).copied().or(fresh);
                 self.replicas_in(partition, keyspaces.clone(), gossip)
                     .filter_map(move |(keyspace, assignment, since)| {
                         let is_marked = gossip.holdings().is_damaged(keyspace, partition);
