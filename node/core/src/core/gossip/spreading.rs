@@ -9,7 +9,8 @@ use bytes::Bytes;
 use dunlin_membership::{Exchange, ExchangeError, decode_extended, exchange_extended};
 use dunlin_protocol::message::{PeerReplyBody, PeerRequest};
 use dunlin_protocol::{
-    Epoch, Extended, KeyspaceId, NodeId, Now, Outcome, Size, Status, Tick, Version,
+    Assignment, Epoch, Extended, KeyspaceId, NodeId, Now, Outcome, Size, Status, Tick, Topology,
+    Version,
 };
 
 use super::{EAGER_ROUND, Gossip, ROUND};
@@ -169,11 +170,7 @@ impl Gossip {
         self.topologies
             .computations
             .push_back(Computation::new(move || {
-                Product::Received(exchange_extended(&own, epoch, &encoded).map(|it| match it {
-                    Exchange::Adopt(whole) => Some(*whole),
-                    Exchange::Nothing if !is_whole => decode_extended(&encoded).ok(),
-                    Exchange::Ask | Exchange::Answer | Exchange::Nothing => None,
-                }))
+                Product::Received(examine(&own, is_whole, epoch, &encoded))
             }));
     }
 
@@ -232,5 +229,81 @@ impl Gossip {
         if !self.is_disowned {
             self.topologies.learn_decided(whole);
         }
+    }
+}
+
+/// Decodes a peer's topology. Returns it if it is newer than `own`, or completes it.
+fn examine(
+    own: &Topology,
+    is_whole: bool,
+    epoch: Epoch,
+    encoded: &[u8],
+) -> Result<Option<Extended>, ExchangeError> {
+    match exchange_extended(own, epoch, encoded) {
+        Ok(Exchange::Adopt(whole)) => Ok(Some(*whole)),
+        Ok(Exchange::Nothing) if !is_whole => Ok(decode_extended(encoded).ok()),
+        Ok(Exchange::Ask | Exchange::Answer | Exchange::Nothing) => Ok(None),
+        // A new member's first topology also lacks the rules for regions (`Standing::new`).
+        Err(conflict @ ExchangeError::Conflict { .. }) if !is_whole => {
+            let whole = decode_extended(encoded)?;
+            let mut first = whole.topology.clone();
+            first
+                .assignments
+                .iter_mut()
+                .for_each(Assignment::forget_regions);
+            if first == *own {
+                Ok(Some(whole))
+            } else {
+                Err(conflict)
+            }
+        }
+        Err(error) => Err(error),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use dunlin_membership::{Founders, encode_extended};
+    use dunlin_protocol::{DataId, Extension, Member, Partitioning, Serial};
+
+    use super::*;
+    use crate::core::holdings::Standing;
+
+    #[test]
+    fn a_topology_with_regions_completes_the_first_one_of_its_epoch() {
+        let member = |id| Member {
+            id: NodeId(id),
+            address: format!("node-{id}:7400"),
+            region: "eu".into(),
+            zone: format!("z{id}"),
+            host: String::new(),
+            weight: 1,
+            data: DataId(id.into()),
+            is_leaving: false,
+        };
+        let founders = Founders {
+            name: "spreading".into(),
+            members: (1..=3u64).map(member).collect(),
+            partitioning: Partitioning::new(6).expect("in range"),
+        };
+        let epoch = Epoch(1);
+        let mut topology = Topology {
+            epoch,
+            ..founders.draft(3).expect("drafted")
+        };
+        topology.assignments[0].replication.serial = Serial::Off;
+        let encoded = encode_extended(&topology, &Extension::of(Version::REGIONS));
+        let mut first = Standing::new(NodeId(3), topology.clone()).topology;
+
+        let whole = examine(&first, false, epoch, &encoded).expect("no conflict");
+        assert_eq!(whole.map(|it| it.topology), Some(topology));
+
+        let conflicts = |own: &Topology, is_whole| {
+            let examined = examine(own, is_whole, epoch, &encoded);
+            matches!(examined, Err(ExchangeError::Conflict { .. }))
+        };
+        assert!(conflicts(&first, true));
+        first.members[0].weight = 2;
+        assert!(conflicts(&first, false));
     }
 }
