@@ -111,7 +111,8 @@ fn within_region(
 ) -> Vec<Vec<NodeId>> {
     let mut draft = Draft::new(nodes, replicas, partitions, present);
     balance_loads(&mut draft);
-    if draft.is_first() {
+    // Nodes that all hold everything are one copyset already, and keep the order of the ring.
+    if draft.is_first() && nodes.len() > replicas {
         copysets::regroup(&mut draft);
     }
     balance_primaries(&mut draft);

@@ -133,7 +133,7 @@ fn proposals_are_the_same_on_every_platform() {
 
 const GOLDEN: [&str; 4] = [
     "ae6a8c1f08d505f3",
-    "b86149e78ee6bcc7",
+    "66466a7c883f3349",
     "fa1d670980f62acb",
     "c812018761641b57",
 ];
