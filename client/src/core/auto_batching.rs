@@ -23,7 +23,7 @@ const SLOW: Duration = Duration::from_millis(50);
 /// How long operations go singly after a batch was slow, or left over a quarter of its keys open.
 const PAUSE: Duration = Duration::from_secs(1);
 /// With this many operations of a class in flight, a client counts as busy.
-const BUSY: usize = 16;
+const BUSY: usize = 32;
 /// A busy client's batch waits at most this long for more operations.
 const GATHER: Duration = Duration::from_millis(2);
 

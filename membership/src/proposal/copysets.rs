@@ -25,14 +25,17 @@ pub(super) fn regroup(draft: &mut Draft) {
         let mut rows: Vec<usize> = group.iter().flat_map(|it| &lists[*it]).copied().collect();
         rows.sort_unstable_by_key(|node| (spread.place(*node), *node));
         for (column, partition) in group.iter().enumerate() {
-            let list = &mut lists[*partition];
-            *list = rows[column..]
+            let copyset: Vec<usize> = rows[column..]
                 .iter()
                 .step_by(group.len())
                 .copied()
                 .collect();
-            let primary = hash(*partition) % spread.replicas as u64;
-            list.rotate_left(primary as usize);
+            let list = &mut lists[*partition];
+            // A partition that stays where it is keeps the order of the ring.
+            if copyset.iter().any(|node| !list.contains(node)) {
+                *list = copyset;
+                list.rotate_left((hash(*partition) % spread.replicas as u64) as usize);
+            }
         }
     }
 }

@@ -111,8 +111,7 @@ fn within_region(
 ) -> Vec<Vec<NodeId>> {
     let mut draft = Draft::new(nodes, replicas, partitions, present);
     balance_loads(&mut draft);
-    // Nodes that all hold everything are one copyset already, and keep the order of the ring.
-    if draft.is_first() && nodes.len() > replicas {
+    if draft.is_first() {
         copysets::regroup(&mut draft);
     }
     balance_primaries(&mut draft);

@@ -109,7 +109,7 @@ fn only_gets_of_a_busy_client_are_batched_by_default() {
         let (_, is_batched) = at_once((0..64).map(|n| client.put(n, n.to_string()))).await;
         assert!(!is_batched);
         net.sleep(Duration::from_secs(1)).await;
-        assert!(!at_once((0..15).map(|n| client.get(n))).await.1);
+        assert!(!at_once((0..31).map(|n| client.get(n))).await.1);
         let (found, is_batched) = at_once((0..64).map(|n| client.get(n))).await;
         assert!(is_batched);
         for (n, found) in found.into_iter().enumerate() {
@@ -119,7 +119,7 @@ fn only_gets_of_a_busy_client_are_batched_by_default() {
         let dropped = at_once((0..64).map(|n| client.get(n)));
         assert!(tokio::time::timeout(Duration::ZERO, dropped).await.is_err());
         net.sleep(Duration::from_secs(1)).await;
-        assert!(!at_once((0..15).map(|n| client.get(n))).await.1);
+        assert!(!at_once((0..31).map(|n| client.get(n))).await.1);
         client.disable_auto_batching();
         assert!(!at_once((0..64).map(|n| client.get(n))).await.1);
         Ok(())

@@ -31,7 +31,7 @@ use crate::value::{IntoBytes, ValueError};
 impl Client {
     /// Sends single gets, plain puts and deletes in batches if they begin at the same moment, like
     /// automatic pipelining in Redis clients. This holds for all clones of the client. By default,
-    /// only gets are batched, and only while 16 or more are in flight and no other keyspace is
+    /// only gets are batched, and only while 32 or more are in flight and no other keyspace is
     /// in use.
     ///
     /// With that many in flight, a batch waits up to 2 ms to collect a quarter of them. Each
