@@ -44,25 +44,43 @@ pub(super) fn balance_loads(draft: &mut Draft) {
     }
 }
 
-/// Moves replicas straight from nodes over their quota to nodes below it. If the moves must be
-/// free, nothing has to be copied for them.
+/// Moves replicas straight from nodes over their quota to nodes below it.
+///
+/// Free moves, for which nothing has to be copied, follow the ring: each round looks twice as far
+/// into the partitions' orders. The others take the smallest copysets first.
 fn move_directly(draft: &mut Draft, is_free: bool) {
-    let mut short: Vec<usize> = (0..draft.loads.len()).collect();
-    short.retain(|node| draft.is_short(*node));
-    for partition in smallest_first(draft) {
-        if is_free && !draft.is_changed(partition) {
-            continue;
+    let nodes = draft.loads.len();
+    let mut short: Vec<usize> = (0..nodes).filter(|node| draft.is_short(*node)).collect();
+    let (mut open, mut depth) = if is_free {
+        let changed = (0..draft.lists.len()).filter(|it| draft.is_changed(*it));
+        (changed.collect(), draft.spread.replicas)
+    } else {
+        (smallest_first(draft), nodes)
+    };
+    loop {
+        open.retain(|&partition| {
+            while let Some(step) = direct_step(draft, partition, &short, depth, is_free) {
+                draft.replace(partition, step.from, step.to);
+                short.retain(|node| draft.is_short(*node));
+            }
+            draft.lists[partition].iter().any(|n| draft.is_over(*n))
+        });
+        if open.is_empty() || depth >= nodes {
+            return;
         }
-        while let Some(step) = direct_step(draft, partition, &short, is_free) {
-            draft.replace(partition, step.from, step.to);
-            short.retain(|node| draft.is_short(*node));
-        }
+        depth *= 2;
     }
 }
 
-/// Returns the move of a partition to the first `short` node of its order on the ring. Of the
-/// replicas that are over their quota, the last one in the order gives its place up.
-fn direct_step(draft: &Draft, partition: usize, short: &[usize], is_free: bool) -> Option<Step> {
+/// Returns the move of a partition to the first `short` node among the first `depth` of its order.
+/// Of the replicas that are over their quota, the last one in the order gives its place up.
+fn direct_step(
+    draft: &Draft,
+    partition: usize,
+    short: &[usize],
+    depth: usize,
+    is_free: bool,
+) -> Option<Step> {
     let over = || draft.lists[partition].iter().filter(|n| draft.is_over(**n));
     over().next()?;
     let givers = |to: usize| {
@@ -75,8 +93,8 @@ fn direct_step(draft: &Draft, partition: usize, short: &[usize], is_free: bool) 
     // The ring is slow to reach a given node, so it is asked only if there is a choice.
     let mut takers = short.iter().copied().filter(can_take);
     let to = match (takers.next()?, takers.next()) {
-        (only, None) => only,
-        _ => draft.order(partition).find(can_take)?,
+        (only, None) if depth >= draft.loads.len() => only,
+        _ => draft.order(partition).take(depth).find(can_take)?,
     };
     let mut givers: Vec<usize> = givers(to).collect();
     let mut order = draft.order(partition);

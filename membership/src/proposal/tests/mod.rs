@@ -134,8 +134,8 @@ fn proposals_are_the_same_on_every_platform() {
 const GOLDEN: [&str; 4] = [
     "ae6a8c1f08d505f3",
     "66466a7c883f3349",
-    "fa1d670980f62acb",
-    "c812018761641b57",
+    "0b93b59ef2798857",
+    "ce756c2ef96ce2ff",
 ];
 
 #[test]
