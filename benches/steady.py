@@ -35,7 +35,7 @@ CHURN = 100
 # A node collects tombstones only once its clock has been confirmed for this long.
 COLLECTION_DELAY_SECONDS = 140
 # Each series' title, and the range allowed for its last sixth over its second sixth. Resources are
-# those of the node that uses the most.
+# taken from the node that uses the most.
 SERIES = {
     "throughput": ("Throughput, 1,000 requests/s", 0.9, float("inf")),
     "p99": ("p99, ms", 0, 1.5),

@@ -48,7 +48,7 @@ pub(super) struct AutoBatches {
     open: Mutex<Vec<Weak<Mutex<Option<OpenBatch>>>>>,
 }
 
-/// The operations of one class. Those of other classes, and so of other tenants, never delay them.
+/// The operations of one load class. Other classes, and so other tenants, never delay them.
 #[derive(Debug, Default)]
 struct Lane {
     /// The operations in flight that a batch could carry.
