@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use dunlin_front::Boxed;
+use dunlin_front::{Boxed, Budget};
 
 use crate::command::{Context, State};
 use crate::resp::Reply;
@@ -26,12 +26,13 @@ pub(crate) trait Scripts: Send + Sync {
     /// Fails if the script does not compile.
     fn check(&self, owner: String, source: Bytes) -> Boxed<'_, Result<(), Reply>>;
 
-    /// Runs a script on a copy of its key's state.
+    /// Runs a script on a copy of its key's state. A large heap counts towards `budget`.
     fn run(
         &self,
         call: Arc<Call>,
         state: State,
         cx: Context,
+        budget: Budget,
     ) -> Boxed<'_, Result<(State, Reply), Reply>>;
 }
 

@@ -16,12 +16,12 @@ use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
 use dunlin_client::boxed;
-use dunlin_front::Boxed;
+use dunlin_front::{Boxed, Budget};
 use tokio::sync::oneshot;
 
 use self::cache::Cache;
 use self::queue::Queue;
-use self::sandbox::Sandbox;
+use self::sandbox::{MAX_MEMORY, Sandbox, exceeded};
 use crate::command::{Context, State};
 use crate::lock;
 use crate::resp::Reply;
@@ -34,6 +34,10 @@ const STACK_BYTES: usize = 16 << 20;
 /// How many owners' interpreters a thread keeps.
 const SANDBOXES: usize = 8;
 const MAX_SOURCE_LEN: usize = 256 << 10;
+/// The heap that a script may use without a reservation.
+const FREE_MEMORY: usize = 8 << 20;
+const NO_MEMORY: Reply =
+    Reply::error("OOM the script does not fit into redis.memory_bytes now. Nothing was changed");
 const NO_THREAD: Reply = Reply::error("TRYAGAIN the node cannot start a thread for scripts");
 
 type Ran = Result<(State, Reply), Reply>;
@@ -105,12 +109,35 @@ impl Scripts for Interpreters {
         })
     }
 
-    fn run(&self, call: Arc<Call>, state: State, cx: Context) -> Boxed<'_, Ran> {
-        boxed(self.submit(
-            call.owner.clone(),
-            Box::new(move |it| it.run(call, state, cx)),
-        ))
+    fn run(&self, call: Arc<Call>, state: State, cx: Context, budget: Budget) -> Boxed<'_, Ran> {
+        let owner = call.owner.clone();
+        let work = move |sandbox: &mut Sandbox| run_within(sandbox, &call, &state, cx, &budget);
+        boxed(self.submit(owner, Box::new(work)))
     }
+}
+
+/// Runs a script with a small heap. If that aborts it, it has had no effect, and runs again with
+/// the largest heap that can be reserved.
+fn run_within(
+    sandbox: &mut Sandbox,
+    call: &Arc<Call>,
+    state: &State,
+    cx: Context,
+    budget: &Budget,
+) -> Ran {
+    let mut run = |heap| match sandbox.run(call.clone(), state.clone(), cx, heap) {
+        Err(abort) if heap < MAX_MEMORY && abort == exceeded("memory") => None,
+        ran => Some(ran),
+    };
+    let again = || {
+        let reserve = |heap| Some((heap, budget.try_reserve(heap).ok()?));
+        [1, 2, 4]
+            .into_iter()
+            .find_map(|it| reserve(MAX_MEMORY / it))
+    };
+    run(FREE_MEMORY)
+        .or_else(|| again().and_then(|(heap, _reserved)| run(heap)))
+        .unwrap_or(Err(NO_MEMORY))
 }
 
 fn check_len(source: &[u8]) -> Result<(), Reply> {
@@ -140,5 +167,38 @@ fn serve(jobs: &Queue<Job>) {
         });
         // The listener may have stopped.
         let _ = answer.send(ran);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_large_heap_needs_a_reservation() {
+        dunlin_tidy::deadline();
+        let (scripts, budget) = (Arc::new(Interpreters::default()), Budget::new(128 << 20));
+        let run = async |len: i64| {
+            let call = Call {
+                scripts: scripts.clone(),
+                owner: String::new(),
+                source: format!("return #('a'):rep({len})").into(),
+                keys: Vec::new(),
+                arguments: Vec::new(),
+                write_refusal: None,
+            };
+            let cx = Context {
+                now: 0,
+                default_ttl: 0,
+                max_value_len: 0,
+                has_strict_integers: false,
+            };
+            let ran = scripts.run(call.into(), State::default(), cx, budget.clone());
+            ran.await.map(|it| it.1)
+        };
+        assert_eq!(run(9_000_000).await, Ok(Reply::Integer(9_000_000)));
+        let _all = Vec::from_iter(std::iter::from_fn(|| budget.try_reserve(1 << 18).ok()));
+        assert_eq!(run(9_000).await, Ok(Reply::Integer(9_000)));
+        assert_eq!(run(9_000_000).await, Err(NO_MEMORY));
     }
 }

@@ -150,7 +150,7 @@ local function caught(ok, ...)
   if not ok then
     -- Errors from Rust are userdata, and are either aborts or failed allocations.
     local is_abort = type((...)) == "userdata" and ... ~= host.null
-    check((... == "not enough memory" or is_abort) and "memory" or nil)
+    check((... == "not enough memory" or is_abort or host.is_tight()) and "memory" or nil)
   end
   return ok, ...
 end

@@ -19,7 +19,7 @@ use crate::command::{COMMANDS, Command, Context, Form, Local, State, is_over_lim
 use crate::resp::{Dialect, Reply};
 use crate::script::{Call, READ_ONLY, time};
 
-const MAX_MEMORY: usize = 64 << 20;
+pub(super) const MAX_MEMORY: usize = 64 << 20;
 const MAX_INSTRUCTIONS: u32 = 10_000_000;
 /// An instruction on a long string can take milliseconds, so their number is not enough.
 const MAX_TIME: Duration = Duration::from_secs(2);
@@ -52,12 +52,14 @@ struct Run {
     dialect: Dialect,
     is_read_only: bool,
     instructions: u32,
+    /// The limit on memory.
+    heap: usize,
     deadline: Instant,
     /// Why the script must end without any effect. `pcall` cannot catch this.
     abort: Option<Reply>,
 }
 
-fn exceeded(limit: &str) -> Reply {
+pub(super) fn exceeded(limit: &str) -> Reply {
     Reply::err(format_args!(
         "the script exceeded its limit on {limit}. Nothing was changed"
     ))
@@ -77,7 +79,8 @@ impl Sandbox {
             for_patterns,
             for_dialects,
             for_clock,
-        ] = [(); 6].map(|()| current.clone());
+            for_heap,
+        ] = [(); 7].map(|()| current.clone());
         let random = Random::default();
         let for_json = current.clone();
         let deadline = move || for_json.with(|run| run.deadline);
@@ -95,6 +98,11 @@ impl Sandbox {
             for_checks.with(|run| run.abort = abort)
         };
         host.set("check", lua.create_function(check)?)?;
+        // A stack that cannot double raises ordinary errors, and a larger heap may avoid them.
+        let is_tight = move |lua: &Lua, ()| {
+            for_heap.with(|run| run.heap < MAX_MEMORY && lua.used_memory() > run.heap / 16 * 7)
+        };
+        host.set("is_tight", lua.create_function(is_tight)?)?;
         let bound =
             move |_: &Lua, (text, pattern, start, kind): (LuaString, LuaString, usize, i64)| {
                 let search = match kind {
@@ -140,7 +148,6 @@ impl Sandbox {
                     .map(|()| VmState::Continue)
             },
         )?;
-        lua.set_memory_limit(MAX_MEMORY)?;
         Ok(Self {
             lua,
             environment,
@@ -161,6 +168,7 @@ impl Sandbox {
         if let Some(function) = self.compiled.get(source) {
             return Ok(function.clone());
         }
+        self.lua.set_memory_limit(MAX_MEMORY).map_err(Reply::err)?;
         let chunk = self
             .lua
             .load(split_shebang(source)?.1)
@@ -189,8 +197,13 @@ impl Sandbox {
         call: Arc<Call>,
         state: State,
         cx: Context,
+        heap: usize,
     ) -> Result<(State, Reply), Reply> {
         let script = self.compile(&call.source)?;
+        if self.lua.used_memory() > KEPT_BYTES {
+            self.lua.gc_collect().map_err(Reply::err)?;
+        }
+        self.lua.set_memory_limit(heap).map_err(Reply::err)?;
         let list = |words: &[Bytes]| {
             let words = words.iter().cloned().map(Reply::Bulk).collect();
             to_lua(&self.lua, Reply::Array(words), Dialect::Resp2).map_err(|_| exceeded("memory"))
@@ -207,6 +220,7 @@ impl Sandbox {
             state,
             cx,
             instructions: 0,
+            heap,
             deadline,
             abort: None,
         }));

@@ -32,11 +32,9 @@ const MAX_TIME: Duration = Duration::from_secs(10);
 /// `KEYS` ends after this time, because its client has probably left.
 const KEYS_TIME: Duration = Duration::from_secs(120);
 
-type CursorId = (KeyspaceId, u64);
-
-/// The last keys of recent cursors, and the order in which to forget them.
+/// The last keys of recent cursors. The keyspace with the most of them forgets its oldest one.
 #[derive(Default)]
-pub(crate) struct Cursors(Mutex<(BTreeMap<CursorId, Key>, VecDeque<CursorId>)>);
+pub(crate) struct Cursors(Mutex<BTreeMap<KeyspaceId, VecDeque<(u64, Key)>>>);
 
 fn number_of(keyspace: KeyspaceId, partition: PartitionId, after: Option<&Key>) -> u64 {
     // Neither part is zero, which means the end of the scan, or the start of the partition.
@@ -49,21 +47,25 @@ fn number_of(keyspace: KeyspaceId, partition: PartitionId, after: Option<&Key>) 
 impl Cursors {
     fn remember(&self, keyspace: KeyspaceId, cursor: &ScanCursor) -> u64 {
         let number = number_of(keyspace, cursor.partition, cursor.after.as_ref());
-        let (keys, order) = &mut *lock(&self.0);
         // The key is a slice of a whole page.
-        let copy = cursor
-            .after
-            .as_ref()
-            .and_then(|it| Key::new(it.as_bytes().to_vec()).ok());
-        if copy.is_some_and(|key| keys.insert((keyspace, number), key).is_none()) {
-            order.push_back((keyspace, number));
-        }
-        if order.len() > REMEMBERED
-            && let Some(oldest) = order.pop_front()
-        {
-            keys.remove(&oldest);
+        let copy = (cursor.after.as_ref()).and_then(|it| Key::new(it.as_bytes().to_vec()).ok());
+        let Some(key) = copy.filter(|_| self.find(keyspace, number).is_none()) else {
+            return number;
+        };
+        let mut all = lock(&self.0);
+        all.entry(keyspace).or_default().push_back((number, key));
+        if all.values().map(VecDeque::len).sum::<usize>() > REMEMBERED {
+            let longest = all.values_mut().max_by_key(|it| it.len());
+            longest.and_then(VecDeque::pop_front);
+            all.retain(|_, it| !it.is_empty());
         }
         number
+    }
+
+    fn find(&self, keyspace: KeyspaceId, number: u64) -> Option<Key> {
+        let all = lock(&self.0);
+        let found = all.get(&keyspace)?.iter().rfind(|it| it.0 == number);
+        found.map(|it| it.1.clone())
     }
 }
 
@@ -123,7 +125,7 @@ impl Target {
                 "ERR invalid cursor, or the keyspace was replaced during the scan",
             ));
         }
-        let after = lock(&cursors.0).0.get(&(keyspace, number)).cloned();
+        let after = cursors.find(keyspace, number);
         let mut position = ScanCursor { partition, after };
         let mut pages = self
             .scan_for(&options.pattern)
@@ -206,5 +208,24 @@ impl Target {
                 "the credential has expired or was revoked",
             )),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_keyspace_with_many_scans_forgets_only_its_own_cursors() {
+        let (cursors, [quiet, noisy]) = (Cursors::default(), [2, 3].map(KeyspaceId));
+        let remember = |keyspace, number: usize| {
+            let (partition, after) = (PartitionId(0), Key::new(number.to_string()).ok());
+            cursors.remember(keyspace, &ScanCursor { partition, after })
+        };
+        let kept = remember(quiet, 0);
+        let numbers = Vec::from_iter((0..REMEMBERED).map(|it| remember(noisy, it)));
+        assert!(cursors.find(quiet, kept).is_some());
+        assert!(cursors.find(noisy, numbers[0]).is_none());
+        assert!(cursors.find(noisy, numbers[1]).is_some());
     }
 }

@@ -161,7 +161,8 @@ impl Snapshot {
         self.complete(target).await?;
         let (before, cx) = (self.address(), self.context(target));
         let began = tokio::time::Instant::now();
-        let ran = call.scripts.run(call.clone(), self.state.clone(), cx).await;
+        let (state, budget) = (self.state.clone(), target.budget.clone());
+        let ran = call.scripts.run(call.clone(), state, cx, budget).await;
         self.script_time += began.elapsed();
         let (state, reply) = match ran {
             Ok(ran) => ran,

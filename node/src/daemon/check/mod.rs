@@ -164,8 +164,8 @@ fn granted(address: SocketAddr) -> String {
 
 /// Adds up the memory that the settings allow, and compares it with the `total` of the process.
 fn memory(configs: &[Config], total: u64, report: &mut Report) {
-    /// Three running interpreters, and those that are kept.
-    const LUA_MIB: u64 = 240;
+    /// What the running and the kept interpreters take without a reservation.
+    const LUA_MIB: u64 = 72;
     let sum = |of: fn(&Config) -> u64| configs.iter().map(of).sum::<u64>() >> 20;
     // Beyond this, the cache gives way.
     let cache = sum(|it| it.storage.cache_bytes.min(Options::default().cache_bytes));
@@ -181,8 +181,10 @@ fn memory(configs: &[Config], total: u64, report: &mut Report) {
     if needed <= total {
         return report.pass("memory", message);
     }
+    let scripts = has_scripts.then(|| format!(". `redis.scripts` takes {lua} MiB"));
+    let scripts = scripts.unwrap_or_default();
     let message = format!(
-        "{message}, so it may be killed. Add memory, or lower `network.client_memory_bytes` ({clients} MiB), the listeners' `memory_bytes` ({listeners} MiB), `storage.memtable_bytes` and `storage.pending_limit_bytes` ({writes} MiB), or `storage.cache_bytes` ({cache} MiB)"
+        "{message}, so it may be killed. Add memory, or lower `network.client_memory_bytes` ({clients} MiB), the listeners' `memory_bytes` ({listeners} MiB), `storage.memtable_bytes` and `storage.pending_limit_bytes` ({writes} MiB), or `storage.cache_bytes` ({cache} MiB){scripts}"
     );
     report.warn("memory", message);
 }
