@@ -15,12 +15,16 @@ const INITIAL_LIMIT: usize = 4_096;
 const LEAST_LATE: Duration = Duration::from_millis(40);
 /// Late writes are refused only with this many requests in flight.
 const BUSY: usize = 16;
+/// For this long after a refusal, a request needs time for `MARGIN` times the queueing delay.
+const STRICT_FOR: Duration = Duration::from_secs(1);
+const MARGIN: u32 = 3;
 /// The node is overloaded if two of this many rounds had refusals.
 const ROUNDS: u32 = 5;
 
 #[derive(Default)]
 pub(crate) struct Shedding {
-    limits: BTreeMap<LoadClass, ConcurrencyLimit>,
+    /// The limit of each class, and until when the class is overloaded.
+    limits: BTreeMap<LoadClass, (ConcurrencyLimit, Tick)>,
     /// A bit for each round with refusals. The lowest one is the present round.
     refusals: u8,
     last_round: Tick,
@@ -35,23 +39,34 @@ impl Shedding {
     pub(crate) fn admit(
         &mut self,
         entry: Option<(LoadClass, Ticket)>,
+        timeout_millis: u32,
         is_late: impl FnOnce() -> bool,
         now: Tick,
     ) -> Result<Option<Admitted>, Outcome> {
         let Some((class, ticket)) = entry.filter(|_| !Canary::NothingIsShed.is_planted()) else {
             return Ok(None);
         };
-        let new = || ConcurrencyLimit::new(INITIAL_LIMIT, TARGET, now);
-        let limit = self.limits.entry(class).or_insert_with(new);
+        let new = || (ConcurrencyLimit::new(INITIAL_LIMIT, TARGET, now), now);
+        let (limit, strict_until) = self.limits.entry(class).or_insert_with(new);
+        let is_busy = limit.in_flight() >= BUSY;
+        // A stall must not keep out the first attempts of clients that have time for more.
+        let delay = limit.latency().saturating_sub(limit.baseline()).min(TARGET);
+        let needed = limit.baseline() + MARGIN * delay;
+        let is_short = Duration::from_millis(timeout_millis.into()) < needed;
         let why = if limit.is_hot(ticket) {
             return Ok(None);
-        } else if limit.in_flight() >= BUSY && is_late() {
+        } else if is_busy && is_short && now < *strict_until {
+            // Clients before 0.1.2 retry until their last millisecond, which would end in doubt.
+            let why = "the request has too little time left to wait in this node's queue";
+            return Err(Outcome::because(Status::Overloaded, why));
+        } else if is_busy && is_late() {
             "the request has waited too long on its way here"
         } else if limit.try_begin(ticket) {
             return Ok(Some(Admitted(class, ticket)));
         } else {
             "requests of this keyspace arrive faster than the cluster completes them"
         };
+        *strict_until = now + STRICT_FOR;
         Err(Outcome::because(Status::Overloaded, why))
     }
 
@@ -80,7 +95,7 @@ impl Shedding {
             self.note_refusal();
         }
         if let Some(Admitted(class, ticket)) = admitted
-            && let Some(limit) = self.limits.get_mut(&class)
+            && let Some((limit, _)) = self.limits.get_mut(&class)
         {
             let took = ConcurrencyLimit::is_timed(status).then(|| now.since(since));
             limit.end(ticket, took, now);
@@ -94,7 +109,7 @@ impl Shedding {
 
     pub(crate) fn handle_round(&mut self, now: Tick) {
         let last = std::mem::replace(&mut self.last_round, now);
-        self.limits.retain(|_, it| !it.is_idle_since(last));
+        self.limits.retain(|_, it| !it.0.is_idle_since(last));
         self.refusals = self.refusals << 1 & ((1 << ROUNDS) - 1);
     }
 
@@ -109,6 +124,35 @@ impl Shedding {
 
     /// Whether all admitted requests are answered.
     pub(crate) fn is_idle(&self) -> bool {
-        self.limits.values().all(|it| it.is_idle_since(Tick::NEVER))
+        self.limits
+            .values()
+            .all(|it| it.0.is_idle_since(Tick::NEVER))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use dunlin_protocol::Level;
+
+    use super::*;
+
+    #[test]
+    fn a_request_with_too_little_time_is_refused_only_during_an_overload() {
+        let class = LoadClass::of(KeyspaceId::DEFAULT, true, Level::Quorum.into());
+        let (entry, mut shedding) = (class.zip(Some(Ticket::batch(1))), Shedding::default());
+        let at = |millis| Tick(0) + Duration::from_millis(millis);
+        let held = [(); 2 * BUSY].map(|()| shedding.admit(entry, 250, || false, at(0)));
+        // The baseline is 1 ms, and the latency 40 ms.
+        for (admitted, (since, now)) in held.into_iter().zip([(20, 21), (10, 50)]) {
+            shedding.answered(admitted.expect("it fits"), Status::Ok, at(since), at(now));
+        }
+        let mut admits = |timeout, is_late, now| {
+            let admitted = shedding.admit(entry, timeout, || is_late, at(now));
+            admitted.is_ok()
+        };
+        assert!(admits(60, false, 50));
+        assert!(!admits(250, true, 50));
+        assert!(!admits(60, false, 900) && admits(125, false, 900));
+        assert!(admits(60, false, 1_050));
     }
 }

@@ -294,7 +294,8 @@ fn shed(requester: &mut Requester, request: &Request, cx: &mut Context<'_>) -> R
         let (write, to) = ((operation.op_id, operation.timeout_millis), caller.to);
         let is_late = || is_new && Shedding::is_late(write, cx.now.wall, || cx.out.round_trip(to));
         let entry = class.map(|it| (it, it.single(operation.key.as_bytes())));
-        caller.admitted = cx.shedding.admit(entry, is_late, cx.now.tick)?;
+        let timeout = operation.timeout_millis;
+        caller.admitted = cx.shedding.admit(entry, timeout, is_late, cx.now.tick)?;
     }
     Ok(())
 }

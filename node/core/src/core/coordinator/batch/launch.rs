@@ -44,7 +44,10 @@ impl Coordinator {
                 && Shedding::is_late(write, cx.now.wall, || cx.out.round_trip(to))
         };
         let entry = class.zip(Some(Ticket::batch(batch.items.len())));
-        match cx.shedding.admit(entry, is_late, cx.now.tick) {
+        match cx
+            .shedding
+            .admit(entry, batch.timeout_millis, is_late, cx.now.tick)
+        {
             Ok(admitted) => caller.admitted = admitted,
             Err(refused) => return reply::send(caller, refused, cx),
         }
