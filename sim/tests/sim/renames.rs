@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use dunlin_client::{Client, Consistency, Error, Level, Settled, Status};
-use dunlin_sim::{Cluster, Faults, Net, Result};
+use dunlin_sim::{Cluster, Fault, Faults, Net, Result};
 use tokio::io::AsyncWriteExt;
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -46,6 +46,27 @@ async fn numbers(admin: &Client, key: &str) -> Result<[Option<i64>; 2]> {
 
 fn is_changed<T>(ended: std::result::Result<T, Error>) -> bool {
     ended.is_err_and(|error| error.is_keyspace_changed())
+}
+
+#[test]
+fn a_node_that_cannot_store_a_rename_does_not_serve_the_old_name() {
+    cluster().run(async |net| {
+        let admin = prepare(&net).await?;
+        let mut idle = Vec::new();
+        for _ in 0..6 {
+            idle.push(connect(&net).await?);
+        }
+        net.inject(Fault::slow_disk(1, 600 * SECOND).lasting(600 * SECOND));
+        swap(&admin).await?;
+        net.sleep(4 * SECOND).await;
+        idle.push(connect(&net).await?);
+        for client in idle {
+            client.prefer_contacted_node();
+            let found = client.get("k").consistency(Level::One).await?;
+            assert_eq!(found.ok_or("no value")?.text()?, "restored");
+        }
+        Ok(())
+    });
 }
 
 #[test]

@@ -126,6 +126,16 @@ impl TopologyStore {
         self.latest() > self.placement().epoch()
     }
 
+    /// Whether such a topology renames or drops a keyspace.
+    pub(crate) fn is_displacing(&self, keyspace: KeyspaceId) -> bool {
+        let submitted = self.submitted.as_ref().map(|it| &**it.placement.topology());
+        let newest = self.next.as_ref().map(|it| &it.topology).or(submitted);
+        let present = self.placement().topology().keyspace(keyspace);
+        (newest.zip(present)).is_some_and(|(newest, present)| {
+            (newest.keyspace(keyspace)).is_none_or(|it| it.name != present.name)
+        })
+    }
+
     /// Whether the present topology is known to be whole.
     pub(crate) fn is_whole(&self) -> bool {
         self.placement().extension().is_some()

@@ -54,7 +54,7 @@ impl Node {
             self.gossip
                 .founding()
                 .filter(|_| request != ClientRequest::Status)
-                .or_else(|| self.old_topology(&request))
+                .or_else(|| self.old_topology(&request, now.tick))
                 .or_else(|| self.old_name(&request))
                 .or_else(|| self.missing_right(rights, &request))
                 .or_else(|| self.unknown_rules(version, &request))

@@ -19,6 +19,8 @@ use crate::core::topology::Prospect;
 
 /// A node is lagging if its log has made no progress for this long while replies wait for it.
 const LAGGING_AFTER: Duration = Duration::from_secs(2);
+/// With less, large values are refused, while small ones still fit into the preallocated log.
+const LEAST_FREE_BYTES: u64 = 1 << 20;
 
 /// Measures how long replies, a topology or the clock have waited for a stalled disk.
 #[derive(Debug, Default)]
@@ -174,12 +176,22 @@ impl Node {
         )
     }
 
-    /// Returns the refusal of a request for the newest topology, if this node knows that it has an
-    /// old one. A client with an even older one still gets it, and so learns of other nodes.
-    pub(super) fn old_topology(&self, request: &ClientRequest) -> Option<(Status, String)> {
+    /// Returns the refusal of a request for the newest topology, or for a keyspace that has lost
+    /// its name there, if this node knows that it has an old one. A client with an even older
+    /// topology still gets this one, and so learns of other nodes.
+    pub(super) fn old_topology(
+        &self,
+        request: &ClientRequest,
+        now: Tick,
+    ) -> Option<(Status, String)> {
+        let topologies = &self.gossip.topologies;
+        if !topologies.is_outdated() || Canary::SickNodeVouches.is_planted() {
+            return None;
+        }
         let is_asked = matches!(request, ClientRequest::Topology { epoch } if *epoch >= self.placement().epoch());
-        (is_asked && self.gossip.topologies.is_outdated() && !Canary::SickNodeVouches.is_planted())
-            .then(|| (Status::NotReady, Report::OLD_TOPOLOGY.to_owned()))
+        let is_displaced = self.unstored.age(now) >= LAGGING_AFTER
+            && (request.needs()).is_some_and(|it| topologies.is_displacing(it.0));
+        (is_asked || is_displaced).then(|| (Status::NotReady, Report::OLD_TOPOLOGY.to_owned()))
     }
 
     /// For how long the disk has made no progress. The clock's reserve shows that on an idle node.
@@ -270,6 +282,14 @@ impl Node {
                 );
                 (Health::Ready, reason)
             }
+            None if self
+                .disk_space
+                .is_some_and(|it| it.free_bytes < LEAST_FREE_BYTES) =>
+            {
+                let reason =
+                    "its disk has no free space, so it stores only small values, and not for long";
+                (Health::Ready, reason.to_owned())
+            }
             Some(slewing @ Deviation::Slewing { .. }) => (Health::Ready, explain(slewing)),
             Some(deviation) => (Health::Lagging, explain(deviation)),
             None => (Health::Ready, self.clock_remarks(now)),
@@ -278,22 +298,25 @@ impl Node {
 
     /// Explains why the disk takes no writes, if it does not.
     fn sickness(&self, now: Tick) -> Option<(Health, String)> {
-        if self.replica.engine().is_disk_full() {
+        let (is_full, stall) = (self.replica.engine().is_disk_full(), self.stall(now));
+        let health = if is_full {
+            Health::Full
+        } else {
+            Health::Lagging
+        };
+        let reason = if self.unstored.age(now) >= LAGGING_AFTER {
+            let cause = if is_full { "is full" } else { "hangs" };
+            format!("{}: check whether its disk {cause}", Report::OLD_TOPOLOGY)
+        } else if stall >= LAGGING_AFTER {
+            let (hangs, seconds) = (Report::DISK_HANGS, stall.as_secs());
+            format!("{hangs} for {seconds} s, although some are waiting")
+        } else if is_full {
             let effect =
                 "it refuses writes until there is free space; reads and deletes still work";
-            return Some((Health::Full, format!("{}: {effect}", Report::DISK_FULL)));
-        }
-        if self.unstored.age(now) >= LAGGING_AFTER {
-            let reason = format!("{}: check whether its disk hangs", Report::OLD_TOPOLOGY);
-            return Some((Health::Lagging, reason));
-        }
-        let seconds = Some(self.stall(now))
-            .filter(|it| *it >= LAGGING_AFTER)?
-            .as_secs();
-        let reason = format!(
-            "{} for {seconds} s, although some are waiting",
-            Report::DISK_HANGS
-        );
-        Some((Health::Lagging, reason))
+            format!("{}: {effect}", Report::DISK_FULL)
+        } else {
+            return None;
+        };
+        Some((health, reason))
     }
 }
