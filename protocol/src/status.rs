@@ -86,7 +86,7 @@ statuses! {
     27 BadFrame "BAD_FRAME" http 400 exit 1 definite "The bytes received are not a frame of this protocol. The connection is closed."
     28 Unauthenticated "UNAUTHENTICATED" http 401 exit 7 definite "The cluster accepts only its own certificates and, over HTTP, its tokens. Check the credentials in the configuration, the context or the request. `dunlin certificate` and `dunlin token` create them."
     29 Connect "CONNECT" http 502 exit 5 definite "No node could be reached, and nothing was sent. Check that the cluster is running, that the addresses are right, and that firewalls let UDP through to the nodes' port (7400 by default)."
-    30 NotReady "NOT_READY" http 503 exit 5 definite "The node is not ready yet: it is starting, or its clock is not confirmed. Try again shortly, or ask another node."
+    30 NotReady "NOT_READY" http 503 exit 5 definite "The node is not ready: it is starting, or its clock or disk has a problem. Try again shortly, or ask another node."
     31 ShuttingDown "SHUTTING_DOWN" http 503 exit 5 definite "The node is shutting down. Nothing was done. Ask another node."
     32 Local "LOCAL" http 500 exit 1 definite "Something failed on this machine. The message says what."
     33 DataDirInUse "DATA_DIR_IN_USE" http 500 exit 1 definite "Another process is using this data directory. Stop it first."

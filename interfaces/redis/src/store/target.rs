@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use dunlin_client::{Client, Consistency, Error, Level, Millis, Settled, Write, Written};
-use dunlin_front::{Budget, Levels, is_serial_off};
+use dunlin_client::{Client, Consistency, Error, Level, Millis, Settled, Status, Write, Written};
+use dunlin_front::{Budget, Levels, is_serial_off, refusal};
 
 use crate::command::{Context, Entry, Expiry};
 use crate::config::Config;
@@ -105,8 +105,10 @@ impl Target {
         let Err(Error::Indefinite(doubt)) = ended else {
             return ended;
         };
+        let is_full = doubt.message.contains(Status::DiskFull.code());
         match dunlin_client::boxed(self.client.settle(doubt)).await {
             Settled::Applied(written) => Ok(written),
+            Settled::NotApplied(_) if is_full => Err(refusal(Status::DiskFull, "")),
             Settled::NotApplied(reason) => Err(reason),
             Settled::Unknowable(doubt) => Err(doubt.into()),
         }

@@ -212,8 +212,10 @@ async fn acquire(client: &Client, task: &Lock) -> Result<dunlin_client::Lock, Fa
     };
     let mention = async {
         sleep(QUIET_WAIT).await;
-        let whose = holder().await.map(|it| format!(", which `{it}` holds"));
-        let whose = whose.unwrap_or_default();
+        let whose = match election.leader().await {
+            Ok(None) => ", which is free: if this lasts, see `dunlin status`".to_owned(),
+            _ => (holder().await).map_or(String::new(), |it| format!(", which `{it}` holds")),
+        };
         say(&format!("waiting for the lock `{name}`{whose}"));
         std::future::pending::<std::convert::Infallible>().await
     };

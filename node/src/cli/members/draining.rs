@@ -49,7 +49,7 @@ pub(super) async fn drain(
     let timeout = common.change_timeout();
     if undo {
         client.drain(node, false, timeout).await?;
-        let line = format!("node {node} serves clients again");
+        let line = format!("node {node} is no longer drained");
         return output.result(&line, [("node", node.0.into())]);
     }
     if !force {
