@@ -13,7 +13,7 @@ pub struct Placement {
     extension: Option<Extension>,
     /// Each list once. With few members there are few lists, and they stay in the processor's
     /// cache.
-    lists: Vec<PreferenceList>,
+    lists: Vec<(PreferenceList, Replicas)>,
     /// For each assignment, the index of each partition's list.
     rows: Vec<Vec<u32>>,
     /// The list of the members that keep the topology.
@@ -36,7 +36,8 @@ impl Placement {
         let (mut lists, mut places) = (Vec::new(), BTreeMap::new());
         let mut place = |replicas| {
             *places.entry(replicas).or_insert_with(|| {
-                lists.push(PreferenceList::new(replicas).in_regions(&regions));
+                let list = PreferenceList::new(replicas).in_regions(&regions);
+                lists.push((list, Replicas::clone(replicas)));
                 lists.len() as u32 - 1
             })
         };
@@ -107,6 +108,22 @@ impl Placement {
         if keyspace == KeyspaceId::TOPOLOGY {
             return Some(&self.keepers);
         }
+        self.shared(keyspace, partition).map(|it| &it.0)
+    }
+
+    /// Like [`Topology::replicas`], with far fewer cache misses.
+    pub fn replicas(&self, keyspace: KeyspaceId, partition: PartitionId) -> Option<&Replicas> {
+        if keyspace == KeyspaceId::TOPOLOGY {
+            return Some(&self.topology.keepers);
+        }
+        self.shared(keyspace, partition).map(|it| &it.1)
+    }
+
+    fn shared(
+        &self,
+        keyspace: KeyspaceId,
+        partition: PartitionId,
+    ) -> Option<&(PreferenceList, Replicas)> {
         let assignment = self.topology.keyspace(keyspace)?.assignment;
         let place = self.rows[usize::from(assignment)].get(usize::from(partition.0))?;
         self.lists.get(*place as usize)
@@ -133,6 +150,8 @@ mod tests {
                 let holders = topology.holders(keyspace, partition).expect("placed");
                 let expected: Vec<_> = holders.map(|m| m.id).collect();
                 assert_eq!(list.nodes, expected);
+                let replicas = placement.replicas(keyspace, partition);
+                assert_eq!(replicas, topology.replicas(keyspace, partition));
                 assert_eq!(list.quorums.all().len(), 3);
             }
         }

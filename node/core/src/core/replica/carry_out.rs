@@ -311,7 +311,7 @@ impl Replica {
         partition: PartitionId,
     ) -> Result<Epoch, PeerReplyBody> {
         let topology = placement.topology();
-        let replicas = topology.replicas(keyspace, partition);
+        let replicas = placement.replicas(keyspace, partition);
         let since = replicas.and_then(|replicas| replicas.since(self.me));
         let is_known = keyspace == KeyspaceId::TOPOLOGY || topology.keyspace(keyspace).is_some();
         if !is_known {

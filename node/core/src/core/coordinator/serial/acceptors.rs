@@ -63,10 +63,7 @@ impl Acceptors {
     pub(super) fn plan(&self, requests: &Requests, cx: &Context<'_>) -> Option<(usize, Duration)> {
         let (keyspace, list) = (requests.keyspace, &requests.list);
         let local = list.number_of(cx.me)?;
-        let replicas = cx
-            .placement
-            .topology()
-            .replicas(keyspace, requests.partition)?;
+        let replicas = cx.placement.replicas(keyspace, requests.partition)?;
         // Keepers change without a copy, so F5 would not hold for the topology's key.
         if !cx.has_version(Version::FAST_ROUND)
             || keyspace == KeyspaceId::TOPOLOGY
