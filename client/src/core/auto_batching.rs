@@ -24,8 +24,12 @@ const SLOW: Duration = Duration::from_millis(50);
 const PAUSE: Duration = Duration::from_secs(1);
 /// With this many operations of a class in flight, a client counts as busy.
 const BUSY: usize = 32;
-/// A busy client's batch waits at most this long for more operations.
-const GATHER: Duration = Duration::from_millis(2);
+/// A busy client's batch waits for more operations for half of the last batch's latency, within
+/// these bounds.
+const LEAST_GATHER: Duration = Duration::from_millis(2);
+const MOST_GATHER: Duration = Duration::from_millis(10);
+/// An open batch of gets takes this many, since a large cluster splits them among its copysets.
+const MOST_GETS: usize = 4 * Batch::MAX_KEYS;
 
 /// Which single operations are batched.
 #[derive(Clone, Copy)]
@@ -56,6 +60,10 @@ struct Lane {
     /// How many of them wait in open batches.
     gathered: AtomicUsize,
     ready: Notify,
+    /// The latency of its last batch.
+    latency: Mutex<Duration>,
+    /// The most operations that one open batch takes.
+    capacity: usize,
 }
 
 /// Counts an operation as in flight.
@@ -81,7 +89,7 @@ impl Lane {
     /// leaves enough others to keep the cluster busy.
     fn is_ready(&self) -> bool {
         let in_flight = self.in_flight.load(Ordering::SeqCst);
-        let enough = (in_flight / 4).min(Batch::MAX_KEYS);
+        let enough = (in_flight / 4).min(self.capacity);
         in_flight < BUSY || self.gathered.load(Ordering::SeqCst) >= enough
     }
 
@@ -140,7 +148,14 @@ impl Core {
             return None;
         }
         let class = LoadClass::of(operation.keyspace, is_write, options.consistency)?;
-        let lane = lock(&batches.lanes).entry(class).or_default().clone();
+        let capacity = if is_write { Batch::MAX_KEYS } else { MOST_GETS };
+        let new = || {
+            Arc::new(Lane {
+                capacity,
+                ..Lane::default()
+            })
+        };
+        let lane = Arc::clone(lock(&batches.lanes).entry(class).or_insert_with(new));
         let in_flight = lane.in_flight.fetch_add(1, Ordering::SeqCst) + 1;
         let member = Counted(lane);
         // The requests of other keyspaces would wait behind whole batches.
@@ -172,7 +187,7 @@ impl Core {
         }))
     }
 
-    /// Adds an item to a batch of its kind. Refuses a key that is there already, because nodes
+    /// Adds an item to a batch of its kind. Refuses a second write of a key, because nodes
     /// protect themselves against hot keys only among single operations.
     fn enqueue(
         self: &Arc<Self>,
@@ -187,12 +202,12 @@ impl Core {
             (it.keyspace, it.options) == (keyspace, options)
                 && Arc::ptr_eq(&it.topology, topology)
                 && it.members[0].0.action.is_write() == is_write
-                && it.members.len() < Batch::MAX_KEYS
+                && it.members.len() < lane.capacity
         };
         let mut open = lock(&self.auto_batches.open);
         for batch in open.iter().rev().filter_map(Weak::upgrade) {
             if let Some(batch) = lock(&batch).as_mut().filter(is_alike) {
-                if batch.members.iter().any(|(it, _)| it.key == member.0.key) {
+                if is_write && batch.members.iter().any(|(it, _)| it.key == member.0.key) {
                     return None;
                 }
                 batch.deadline = batch.deadline.min(deadline);
@@ -227,7 +242,8 @@ impl Core {
     ) {
         let ready = lane.ready.notified();
         if !lane.is_ready() && !self.has_neighbors(keyspace) {
-            let _ = tokio::time::timeout(GATHER, ready).await;
+            let most = (*lock(&lane.latency) / 2).clamp(LEAST_GATHER, MOST_GATHER);
+            let _ = tokio::time::timeout(most, ready).await;
         }
         let batch = lock(&shared).take().expect("only this task takes it");
         drop(shared);
@@ -261,6 +277,7 @@ impl Core {
             let is_open =
                 |it: &&ItemAttempt| matches!(it.result, BatchResult::Skipped | BatchResult::Tried);
             let (open, now) = (attempts.iter().filter(is_open).count(), self.ticks.now());
+            *lock(&lane.latency) = now.since(began);
             let failure = attempts.iter().find_map(|it| it.failure);
             if let (Ok(Some(slot)), Some(status)) = (&mut slot, failure) {
                 slot.note_failed_batch(status);

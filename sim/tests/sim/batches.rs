@@ -169,7 +169,10 @@ fn concurrent_requests_share_a_batch_and_keep_their_results() {
             );
             assert_eq!(found.expires_at, written.op_id.wall() + ttl(n));
         }
-        assert!(!at_once([1, 1].map(|n| client.get(n))).await.1, "a hot key");
+        let (found, is_batched) = at_once([1, 1].map(|n| client.get(n))).await;
+        assert!(is_batched && matches!(found[0], Ok(Some(_))) && found[0] == found[1]);
+        let (_, is_batched) = at_once([1, 1].map(|n| client.put(n, "v"))).await;
+        assert!(!is_batched, "a hot key");
         assert!(
             !at_once([1, 2].map(|n| client.delete(n).if_absent()))
                 .await
