@@ -51,6 +51,7 @@ class Comparison:
 
     def __init__(self, plan: Plan, cluster: Cluster, peer: str, nodes: dict[str, int]) -> None:
         self.sizes, self.cluster, self.pids = plan.sizes, cluster, list(nodes.values())
+        self.peer = peer
         self.peer_load = [plan.helper, f"--peer={peer}"]
         self.peer_load += [f"--node={address}={pid}" for address, pid in nodes.items()]
         self.rows: list[str] = []
@@ -65,7 +66,8 @@ class Comparison:
         words = [work, *flags, *([] if work in ("load", "put", "cas") else ["--stored"])]
         words += [f"--{name.replace('_', '-')}={it}" for name, it in (options | given).items()]
         if store == OURS:
-            return self.cluster.ask("bench", *words)
+            order = ["--unsorted"] if work == "ycsb-e" and self.peer == "cassandra" else []
+            return self.cluster.ask("bench", *words, *order)
         return json.loads(subprocess.check_output([*map(str, self.peer_load), *words], text=True))
 
     def warm_up(self, workloads: list[str], seconds: int) -> None:
@@ -113,6 +115,9 @@ class Comparison:
 
     def measure_workloads(self, names: list[str]) -> dict[str, list[list[Report]]]:
         return {it: self.measure(it, partial(self.run, work=WORKLOADS[it])) for it in names}
+
+    def overwrite_in_batches(self, store: int, seconds: int) -> Report:
+        return self.run(store, "put", *(["--auto-batch"] if store == OURS else []), seconds=seconds)
 
     def with_frozen_node(self, store: int, speculate_after_millis: float) -> Report:
         """Runs YCSB A while a node is stopped, so that its connections stay open but silent."""
@@ -165,6 +170,7 @@ def cassandra(plan: Plan) -> Figures:
         both.measure("p99 at half of Cassandra's capacity", half, by_latency=True)
         seconds = 3 * plan.sizes.peer_seconds
         puts = both.measure("Sustained overwrites", partial(both.run, work="put", seconds=seconds))
+        both.measure("Auto-batched overwrites", partial(both.overwrite_in_batches, seconds=seconds))
         both.measure("Overload", partial(both.overloaded, capacities=[*map(throughput, puts)]))
         delay = max(latency_millis(healthy, "p90"), 1)
         both.measure("Frozen node", partial(both.with_frozen_node, speculate_after_millis=delay))

@@ -1,27 +1,40 @@
 """The part of `compare.py` that offers 0.5 to 3 times the capacity."""
 
+from statistics import median
+
+from dunlin_dev import Cluster
 from plan import Figures, Plan, row
 
 LOADS = (0.5, 0.8, 1.0, 1.5, 2.0, 3.0)
 IN_DOUBT = ("TIMEOUT", "OUTCOME_UNKNOWN")
 
 
-def measure(plan: Plan) -> Figures:
-    seconds = plan.sizes.seconds
+def offer(cluster: Cluster, load: float, seconds: int) -> list[float]:
+    """Returns successes over capacity, p99 in ms, and the shares refused and in doubt."""
     work = ["bench", "put", "--level", "serial", "--keys", 50_000_000, "--timeout", "250ms"]
-    rows = [row("Offered load / capacity", "Successes / capacity", "p99, ms", "In doubt"), "|---:|---:|---:|---:|"]
-    shares, tails = [], []
+    work += ["--seconds", seconds]
+    # It changes with compaction, and with the machine's other load.
+    capacity = cluster.ask(*work, "--clients", 256)["per_second"]
+    rate = int(load * capacity)
+    told = cluster.ask(*work, "--rate", rate, "--clients", rate // 3)
+    failed = sum(told["errors"].values())
+    doubt = sum(told["errors"].get(it, 0) for it in IN_DOUBT)
+    shares = [it / (told["operations"] + failed) for it in (failed - doubt, doubt)]
+    return [told["per_second"] / capacity, told["latency_micros"]["p99"] / 1e3, *shares]
+
+
+def measure(plan: Plan) -> Figures:
+    rows, shares, tails = [], [], []
     with plan.cluster(keys=0) as (cluster, _):
-        for load in LOADS:
-            # It falls as the data grows.
-            capacity = cluster.ask(*work, "--seconds", seconds, "--clients", 256)["per_second"]
-            rate = int(load * capacity)
-            told = cluster.ask(*work, "--seconds", seconds, "--rate", rate, "--clients", rate // 3)
-            answers = told["operations"] + sum(told["errors"].values())
-            doubt = sum(told["errors"].get(it, 0) for it in IN_DOUBT) / answers
-            shares.append(told["per_second"] / capacity)
-            tails.append(told["latency_micros"]["p99"] / 1e3)
-            rows.append(row(load, f"{shares[-1]:.2f}", f"{tails[-1]:.0f}", f"{doubt:.1%}"))
+        turns = [
+            [offer(cluster, load, plan.sizes.seconds) for load in LOADS]
+            for _ in range(plan.sizes.runs)
+        ]
+    for load, *runs in zip(LOADS, *turns, strict=True):
+        share, tail, refused, doubt = map(median, zip(*runs, strict=True))
+        shares.append(share)
+        tails.append(tail)
+        rows.append(row(load, f"{share:.2f}", f"{tail:.0f}", f"{refused:.1%}", f"{doubt:.1%}"))
     panels = panel(0, "Successes / capacity", shares, 1.0) + panel(340, "p99, ms", tails, 250)
     style = 'font-family="system-ui, sans-serif" font-size="13" fill="#7a828e"'
     opening = f'<svg xmlns="http://www.w3.org/2000/svg" width="680" viewBox="0 0 680 230" {style}>'

@@ -32,4 +32,4 @@ pub use pattern::{Distribution, Mix, Pattern, YCSB};
 pub use plan::{InvalidPlan, Plan, Workload};
 pub use report::{Latency, Progress, Report, Series};
 pub use run::{Load, PrepareError};
-pub use store::{Failed, Request, Store, sorted_scan};
+pub use store::{Failed, Request, Store, first_page};

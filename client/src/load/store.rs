@@ -8,6 +8,7 @@ use dunlin_protocol::{Level, Stamp, Status};
 
 use crate::client::Client;
 use crate::error::Error;
+use crate::scan::Scan;
 
 /// A request of a load.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -75,7 +76,7 @@ pub trait Store: Clone + Send + Sync + 'static {
     }
 
     /// Reads up to `limit` keys and their values, from the existing key `start` on. Returns the
-    /// version of `start`. By default, it fails with `INVALID_ARGUMENT`.
+    /// first one's version. By default, it fails with `INVALID_ARGUMENT`.
     fn send_scan(
         &self,
         start: Bytes,
@@ -133,20 +134,21 @@ impl Store for Client {
         limit: u32,
         level: Option<Level>,
     ) -> Result<Stamp, Failed> {
-        sorted_scan(self, start, limit, level.map(Consistency::from)).await
+        first_page(
+            self.scan()
+                .start(start)
+                .sorted()
+                .consistency(level.map(Consistency::from)),
+            limit,
+        )
+        .await
     }
 }
 
-/// Implements [`Store::send_scan`] at any level.
+/// Implements [`Store::send_scan`] in any order, and at any level.
 #[doc(hidden)]
-pub async fn sorted_scan(
-    client: &Client,
-    start: Bytes,
-    limit: u32,
-    level: Option<Consistency>,
-) -> Result<Stamp, Failed> {
-    let scan = client.scan().prefix("bench:").start(start).sorted();
-    let mut scan = scan.limit(limit.into()).page_size(limit).consistency(level);
+pub async fn first_page(scan: Scan, limit: u32) -> Result<Stamp, Failed> {
+    let mut scan = scan.prefix("bench:").limit(limit.into()).page_size(limit);
     let mut first = None;
     while let Some(entry) = scan.next().await {
         first.get_or_insert(entry?.version);

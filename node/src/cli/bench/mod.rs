@@ -13,7 +13,7 @@ use std::num::NonZeroU32;
 use std::time::Duration;
 
 use dunlin_client::load::{
-    Distribution, InvalidPlan, Load, Pattern, Plan, PrepareError, Progress, Workload,
+    Distribution, InvalidPlan, Load, Mix, Pattern, Plan, PrepareError, Progress, Workload,
 };
 use dunlin_client::{Client, Consistency};
 use rand::TryRng;
@@ -86,6 +86,9 @@ pub(crate) struct RawBench {
     /// Send every request singly, even concurrent gets
     #[arg(long, conflicts_with_all = ["batch", "auto_batch"])]
     no_auto_batch: bool,
+    /// With ycsb-e: scan in partition order, like a token-range scan in Cassandra
+    #[arg(long)]
+    unsorted: bool,
     /// Target throughput of all clients together, in requests per second
     #[arg(long, value_name = "N")]
     rate: Option<u32>,
@@ -138,6 +141,7 @@ pub(crate) struct Bench {
     batch: usize,
     is_auto_batched: bool,
     is_unbatched: bool,
+    is_unsorted: bool,
 }
 
 /// Default number of clients with `--rate`. There must be enough to send requests that are due
@@ -190,6 +194,9 @@ impl TryFrom<RawBench> for Bench {
         let is_uniform = matches!(workload, Workload::Put | Workload::Get | Workload::Serial);
         if raw.batch.is_some() && (kind.only_loads || !is_uniform) {
             return Err(Failure::usage("--batch is for put, get and serial"));
+        }
+        if raw.unsorted && pattern.mix != Mix::E {
+            return Err(Failure::usage("--unsorted is for ycsb-e"));
         }
         let defaults = Plan::new(workload);
         let plan = Plan {
@@ -247,6 +254,7 @@ impl TryFrom<RawBench> for Bench {
             batch,
             is_auto_batched: raw.auto_batch,
             is_unbatched: raw.no_auto_batch,
+            is_unsorted: raw.unsorted,
         })
     }
 }
@@ -279,7 +287,8 @@ async fn measure(
     let mut interrupted = signal(SignalKind::interrupt())
         .map_err(|e| Failure::local(format!("cannot handle Ctrl-C: {e}")))?;
     let shows_progress = shows_progress(output);
-    let mut load = Load::new(Target::new(client, bench.level), bench.plan.clone())
+    let target = Target::new(client, bench.level, bench.is_unsorted);
+    let mut load = Load::new(target, bench.plan.clone())
         .map_err(|e| Failure::usage(e.to_string()))?
         .with_pattern(bench.pattern)
         .with_batch(bench.batch);

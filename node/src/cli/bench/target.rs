@@ -1,20 +1,26 @@
 //! [`Target`]: sends a load at any level, also at those that know of regions.
 
 use bytes::Bytes;
-use dunlin_client::load::{Failed, Request, Store, sorted_scan};
-use dunlin_client::{Client, Consistency, Found, Level, Stamp, Status};
+use dunlin_client::load::{Failed, Request, Store, first_page};
+use dunlin_client::{Client, Consistency, Found, Key, Level, ScanCursor, Stamp, Status};
 
 /// A client, and the level of the reads and writes that name none.
 #[derive(Clone)]
 pub(super) struct Target {
     client: Client,
     level: Option<Consistency>,
+    /// Whether scans are in partition order.
+    is_unsorted: bool,
 }
 
 impl Target {
-    pub(super) fn new(client: &Client, level: Option<Consistency>) -> Self {
+    pub(super) fn new(client: &Client, level: Option<Consistency>, is_unsorted: bool) -> Self {
         let client = client.clone();
-        Self { client, level }
+        Self {
+            client,
+            level,
+            is_unsorted,
+        }
     }
 }
 
@@ -44,7 +50,18 @@ impl Store for Target {
         level: Option<Level>,
     ) -> Result<Stamp, Failed> {
         let level = level.map(Consistency::from).or(self.level);
-        sorted_scan(&self.client, start, limit, level).await
+        let scan = self.client.scan().consistency(level);
+        if !self.is_unsorted {
+            return first_page(scan.start(start).sorted(), limit).await;
+        }
+        let keyspace = match self.client.keyspace_id() {
+            Some(known) => known,
+            None => self.client.resolve_keyspace().await?,
+        };
+        let partition = self.client.topology().partition_of(keyspace, &start);
+        // A cursor excludes its own key.
+        let after = Key::new(start.slice(..start.len() - 1)).ok();
+        first_page(scan.resume(ScanCursor { partition, after }), limit).await
     }
 
     async fn send_many(&self, requests: Vec<Request>) -> Vec<Result<Stamp, Failed>> {
