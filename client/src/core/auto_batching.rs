@@ -8,7 +8,7 @@ use std::time::Duration;
 use dunlin_protocol::message::{Batch, BatchAction, BatchResult};
 use dunlin_protocol::{
     Action, KeyspaceId, Level, LoadClass, Mark, Millis, OpId, Operation, RequestOptions, Stamp,
-    Tick, Ticket, Topology, Version,
+    Status, Tick, Ticket, Topology, Version,
 };
 use tokio::sync::{Notify, oneshot};
 
@@ -251,9 +251,9 @@ impl Core {
             .fetch_sub(batch.members.len(), Ordering::SeqCst);
         let is_write = batch.members[0].0.action.is_write();
         let class = LoadClass::of(batch.keyspace, is_write, batch.options.consistency);
-        let entry = class
-            .filter(|_| batch.members.len() > 1)
-            .zip(Some(Ticket::batch(batch.members.len())));
+        // Each key counts like a single request, because it may cost as much, or become one.
+        let ticket = Ticket::batch(4 * batch.members.len());
+        let entry = class.filter(|_| batch.members.len() > 1).zip(Some(ticket));
         let mut slot = self.enter_gate(entry, batch.deadline).await;
         // A cancelled write must not get a later id than its caller's next one.
         let waiting = batch.members.into_iter().filter(|(_, it)| !it.is_closed());
@@ -283,8 +283,10 @@ impl Core {
                 slot.note_failed_batch(status);
             }
             let (is_slow, is_open) = (now.since(began) > SLOW, open > items.len().div_ceil(4));
-            // Single operations would only add to an overload.
-            let is_overload = (is_slow || failure.is_some()) && self.gates.is_queueing(class);
+            // Single operations would only add to an overload. But only they keep their slots while
+            // their unanswered attempts still load the cluster.
+            let is_overload = failure.map_or(is_slow, |it| it != Status::Timeout)
+                && self.gates.is_queueing(class);
             if (is_slow || is_open) && !is_overload {
                 self.auto_batches
                     .from
