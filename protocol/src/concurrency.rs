@@ -121,6 +121,8 @@ struct Window {
     squares: f64,
     peak: usize,
     ended: u32,
+    /// What the ended requests counted for.
+    freed: usize,
     expired: u32,
     /// The shortest duration.
     least: Option<Duration>,
@@ -236,6 +238,7 @@ impl ConcurrencyLimit {
         }
         let seconds = took.unwrap_or_default().as_secs_f64();
         self.window.ended += 1;
+        self.window.freed += usize::from(ticket.weight);
         self.window.least = self.window.least.into_iter().chain(took).min();
         self.window.seconds += seconds;
         self.window.squares += seconds * seconds;
@@ -274,7 +277,8 @@ impl ConcurrencyLimit {
             // The baseline may contain a queue that these requests keep up.
             self.limit = (self.limit / 4).max(floor);
         } else if self.slow == 0 && is_reached {
-            self.limit = scaled(self.limit, factor);
+            // The first answers to a burst say nothing about the queue behind them.
+            self.limit = scaled(self.limit, factor).min(self.limit + window.freed);
         } else if self.slow == 0 {
             self.limit = scaled(self.limit, factor).min(self.limit.max(self.initial));
         } else if self.slow >= 4 && self.limit <= self.floor() {
@@ -355,6 +359,14 @@ mod tests {
             assert!(done > 140_000, "{done} at {millis} ms");
             assert!(longest < (80 + 2 * millis) * MILLI, "{longest:?}, {millis}");
         }
+    }
+
+    #[test]
+    fn the_first_answer_to_a_burst_adds_only_its_own_weight() {
+        let mut limit = ConcurrencyLimit::new(128, 30 * MILLI, Tick(0));
+        while limit.try_begin(one()) {}
+        limit.end(one(), Some(400 * MILLI), Tick(0) + 400 * MILLI);
+        assert_eq!(limit.get(), 129);
     }
 
     #[test]

@@ -313,6 +313,12 @@ impl Attempts {
         &self.nodes
     }
 
+    /// Returns the node of an attempt that has no answer yet.
+    pub(crate) fn node_of(&self, attempt: u32) -> Option<NodeId> {
+        let found = self.unanswered.iter().find(|it| it.0 == attempt);
+        found.map(|it| it.1)
+    }
+
     /// Returns the id of the operation, for an outcome query. It is zero before the first attempt,
     /// and if the coordinator generated it.
     pub fn op_id(&self) -> OpId {

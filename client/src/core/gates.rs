@@ -97,6 +97,9 @@ pub(super) struct Slot {
     refusals: u8,
     /// Whether its first attempt got no answer in time.
     is_late: bool,
+    /// Whether it has timed out with ample time. That counts once the slot is free, or the limit
+    /// would grow while late replies return such slots.
+    has_expired: bool,
 }
 
 /// A request has waited for as long as it could.
@@ -248,6 +251,7 @@ impl Slot {
             since,
             refusals: 0,
             is_late: false,
+            has_expired: false,
         }
     }
 
@@ -255,11 +259,8 @@ impl Slot {
     pub(super) fn note(&mut self, status: Status, timeout: Duration) {
         self.since = self.since.filter(|_| ConcurrencyLimit::is_timed(status));
         if matches!(status, Status::Timeout | Status::ReadTimeout) {
-            let mut gate = lock(&self.gate);
-            (gate.careful_until, self.is_late) = (self.ticks.now() + CAREFUL_FOR, true);
-            if timeout >= AMPLE {
-                gate.limit.note_timeout();
-            }
+            lock(&self.gate).careful_until = self.ticks.now() + CAREFUL_FOR;
+            (self.is_late, self.has_expired) = (true, timeout >= AMPLE);
         } else if self.is_late {
             lock(&self.gate).heard_at = self.ticks.now();
         }
@@ -344,6 +345,9 @@ impl Drop for Slot {
         if took.is_some() && !self.is_late {
             (gate.answered_at, gate.heard_at) = (now, now);
         }
+        if self.has_expired {
+            gate.limit.note_timeout();
+        }
         gate.limit.end(self.ticket, took, now);
         let admitted = Vec::from_iter(std::iter::from_fn(|| gate.admit()));
         drop(gate);
@@ -380,6 +384,10 @@ impl Admission {
             is_chosen: is_write && !operation.op_id.is_zero(),
             is_tried: tried.is_some(),
         }
+    }
+
+    pub(super) fn class(self) -> Option<LoadClass> {
+        self.entry.map(|it| it.0)
     }
 
     fn refuse(self, why: &str) -> Box<Ended> {
@@ -543,6 +551,24 @@ mod tests {
             let is_quick = |it: &Option<Duration>| it.is_some_and(|it| it < 150 * MILLI);
             assert!(later.iter().all(is_quick), "{:?}", later.iter().max());
         }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_limit_does_not_grow_while_expired_requests_return_their_slots() {
+        let server = Server::start();
+        let Server(gates, ticks, _) = &*server;
+        let class = LoadClass::of(KeyspaceId::DEFAULT, true, Level::Quorum.into()).expect("any");
+        let mut slots = Vec::new();
+        for _ in 0..INITIAL_LIMIT {
+            let slot = gates.enter(class, Ticket::batch(1), *ticks, Tick::NEVER, || false);
+            slots.push(slot.await.ok().flatten().expect("it fits"));
+        }
+        (slots.iter_mut()).for_each(|it| it.note(Status::ReadTimeout, AMPLE));
+        for mut slot in slots {
+            sleep(20 * MILLI).await;
+            slot.since = Some(ticks.now());
+        }
+        assert!(lock(&lock(&gates.all)[&class]).limit.get() < INITIAL_LIMIT / 4);
     }
 
     #[tokio::test(start_paused = true)]

@@ -197,8 +197,18 @@ impl Core {
                     let why = "it was renamed or dropped";
                     attempts.displace(Outcome::because(Status::UnknownKeyspace, why));
                 }
+                // A copy would only wait behind the earlier attempt, and prolong the overload.
+                Step::Send { node, attempt }
+                    if (flights.sent.iter()).any(|it| attempts.node_of(it.0) == Some(node))
+                        && self.gates.is_queueing(admission.class()) =>
+                {
+                    attempts.handle(now, &mut self.session(), attempt, Event::NotSent);
+                }
                 Step::Send { node, attempt } => {
-                    slot.take_if(|it| has_sent && !it.covers(&attempts, !flights.sent.is_empty()));
+                    let is_hedge = !flights.sent.is_empty();
+                    // A dial does not replace the attempt that still loads the cluster.
+                    let only_dials = || is_hedge && self.pool.live(node).is_none();
+                    slot.take_if(|it| has_sent && !it.covers(&attempts, is_hedge) && !only_dials());
                     has_tried = true;
                     self.send(&mut attempts, &options, &mut flights, node, attempt);
                     has_sent |= !flights.sent.is_empty();
