@@ -100,6 +100,9 @@ pub struct Node {
     clock: HybridClock,
     /// The end of the clock's reserve that the outbox was last asked to store.
     reserve_asked: Millis,
+    /// When a node without live peers wakes up to extend that. Its rounds may be its only other
+    /// input, and each would find the reserve used up.
+    extend_at: Tick,
     peers: Peers,
     gossip: Gossip,
     dispatch: Dispatch,
@@ -166,6 +169,7 @@ impl Node {
             times,
             clock: HybridClock::new(node, reserve, &times),
             reserve_asked: Millis::NONE,
+            extend_at: Tick::NEVER,
             peers: Peers::new(node),
             gossip,
             dispatch: Dispatch::default(),
@@ -268,6 +272,7 @@ impl Node {
             .min(self.replica.reclaimer.next_at())
             .min(self.replica.commits_due())
             .min(self.feed.next_timeout())
+            .min(self.extend_at)
             .min(self.next_round());
         self.dispatch
             .next_timeout()
@@ -305,7 +310,13 @@ impl Node {
             }) {}
         }
         self.start_computations(moment.cluster, out);
+        if self.extend_at <= now.tick {
+            self.extend_at = Tick::NEVER;
+        }
         if let Some(until) = self.next_reserve(self.time(now)) {
+            if self.peers.count_alive() <= 1 {
+                self.extend_at = now.tick + dunlin_protocol::RESERVE_STEP * 3 / 4;
+            }
             self.unreserved.note(now.tick, true);
             out.store_reserve(until);
         }
