@@ -567,6 +567,7 @@ mod tests {
         for mut slot in slots {
             sleep(20 * MILLI).await;
             slot.since = Some(ticks.now());
+            drop(slot);
         }
         assert!(lock(&lock(&gates.all)[&class]).limit.get() < INITIAL_LIMIT / 4);
     }
