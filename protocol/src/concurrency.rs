@@ -121,7 +121,7 @@ struct Window {
     squares: f64,
     peak: usize,
     ended: u32,
-    /// What the ended requests counted for.
+    /// The total weight of the requests that have ended.
     freed: usize,
     expired: u32,
     /// The shortest duration.

@@ -206,7 +206,7 @@ impl Core {
                 }
                 Step::Send { node, attempt } => {
                     let is_hedge = !flights.sent.is_empty();
-                    // A dial does not replace the attempt that still loads the cluster.
+                    // A hedge that is only connecting does not free the slot.
                     let only_dials = || is_hedge && self.pool.live(node).is_none();
                     slot.take_if(|it| has_sent && !it.covers(&attempts, is_hedge) && !only_dials());
                     has_tried = true;

@@ -34,10 +34,10 @@ impl Client {
     /// only gets are batched, and only while 32 or more are in flight and no other keyspace is
     /// in use.
     ///
-    /// With that many in flight, a batch waits up to 2 ms to collect a quarter of them, or up to
-    /// 10 ms while batches take twice as long. Each request keeps its guarantees and its own
-    /// result. But it waits for the slowest key of its batch, so batching pauses for a second after
-    /// a batch has taken 50 ms, or has needed second attempts for over a quarter of its keys.
+    /// With that many in flight, a batch waits to collect a quarter of them, for 2 to 10 ms
+    /// depending on latency. Each request keeps its guarantees and its own result.
+    /// But it waits for the slowest key of its batch, so batching pauses for a second after a batch
+    /// has taken 50 ms, or has needed second attempts for over a quarter of its keys.
     ///
     /// Requests go singly if they cross regions, or have a receipt, a trace, or a timeout below a
     /// second.

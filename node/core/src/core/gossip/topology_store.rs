@@ -126,7 +126,7 @@ impl TopologyStore {
         self.latest() > self.placement().epoch()
     }
 
-    /// Whether such a topology renames or drops a keyspace.
+    /// Whether the newest unstored topology renames or drops a keyspace.
     pub(crate) fn is_displacing(&self, keyspace: KeyspaceId) -> bool {
         let submitted = self.submitted.as_ref().map(|it| &**it.placement.topology());
         let newest = self.next.as_ref().map(|it| &it.topology).or(submitted);

@@ -100,8 +100,8 @@ pub struct Node {
     clock: HybridClock,
     /// The end of the clock's reserve that the outbox was last asked to store.
     reserve_asked: Millis,
-    /// When a node without live peers wakes up to extend that. Its rounds may be its only other
-    /// input, and each would find the reserve used up.
+    /// When a node without live peers wakes up to extend the reserve. If only its rounds woke it,
+    /// each of them would find the reserve used up.
     extend_at: Tick,
     peers: Peers,
     gossip: Gossip,
