@@ -24,8 +24,10 @@ use crate::value::found::Entry;
 
 /// The size in bytes at which a page is full.
 const PAGE_BYTES: u32 = 128 << 10;
-/// The shortest time between two reports of progress.
+/// The shortest time between two reports of progress, unless the second one corrects the first.
 const PROGRESS_EVERY: Duration = Duration::from_secs(5);
+/// A watermark that goes back by more than this is reported at once.
+const CORRECTION: Duration = Duration::from_secs(1);
 /// A watch remembers the states that it has told last in up to twice this many bytes.
 const TOLD_BYTES: usize = 32 << 10;
 
@@ -77,6 +79,8 @@ pub struct Watch {
     told: Delivered,
     /// When to report progress next.
     progress_at: Instant,
+    /// The watermark of the last report.
+    reported: Option<Instant>,
     has_failed: bool,
 }
 
@@ -203,6 +207,7 @@ impl WatchRequest {
             taken: None,
             told: Delivered::default(),
             progress_at: Instant::now() + PROGRESS_EVERY,
+            reported: None,
             has_failed: false,
         };
         match &self.token {
@@ -339,9 +344,10 @@ impl Watch {
         let had_page = self.feed.page().is_some();
         self.feed.end_page();
         let (now, groups) = (Instant::now(), &self.feed.groups);
-        if had_page && self.progress_at <= now && groups.iter().all(|it| it.mark().is_some()) {
-            self.progress_at = now + PROGRESS_EVERY;
-            let fresh = groups.iter().map(|it| it.fresh).min().flatten();
+        let fresh = groups.iter().map(|it| it.fresh).min().flatten();
+        let is_due = self.progress_at <= now || fresh.map(|it| it + CORRECTION) < self.reported;
+        if had_page && is_due && groups.iter().all(|it| it.mark().is_some()) {
+            (self.progress_at, self.reported) = (now + PROGRESS_EVERY, fresh);
             let fresh = fresh.map(|it| now.saturating_duration_since(it));
             self.events.push_back(WatchEvent::Progress { fresh });
         }

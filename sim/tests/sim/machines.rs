@@ -84,3 +84,31 @@ fn a_stopped_process_counts_the_pause_of_its_vm_against_a_bound() {
         Ok(())
     });
 }
+
+/// Its last page may have overstated the watermark, so the next one must not wait.
+#[test]
+fn a_watch_reports_progress_once_a_pause_is_noticed() {
+    Cluster::new(3).seeds(0..2).run(async |net| {
+        let mut watch = net.client().await?.watch("key").await?;
+        net.sleep(20 * SECOND).await;
+        for _ in 0..2 {
+            watch.next().await.ok_or("it has ended")??;
+        }
+        let reported = net.elapsed();
+        net.sleep(SECOND).await;
+        for node in 1..=3 {
+            net.inject(Fault::frozen(node).lasting(3 * SECOND));
+        }
+        // The clocks are corrected 3 s after the pause.
+        watch.next().await.ok_or("it has ended")??;
+        assert!(net.elapsed() - reported < 9 * SECOND);
+        // This correction comes so soon after a report that it would otherwise be suppressed.
+        let reported = net.elapsed();
+        for node in 1..=3 {
+            net.inject(Fault::clock(node, 3_000).lasting(20 * SECOND));
+        }
+        watch.next().await.ok_or("it has ended")??;
+        assert!(net.elapsed() - reported < 2 * SECOND);
+        Ok(())
+    });
+}

@@ -540,7 +540,7 @@ impl Node {
         self.peers.avoidance.retain(is_member);
         let exists = |keyspace| topology.keyspace(keyspace).is_some();
         self.replica.watchers.retain(exists);
-        self.feed.handle_placement(now.tick);
+        self.feed.answer_all(now.tick);
         if !is_member(self.id) {
             return out.stop(Status::LeftCluster, "the node has left the cluster");
         }

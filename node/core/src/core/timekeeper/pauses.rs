@@ -21,6 +21,11 @@ impl Pauses {
         self.0.push((noticed, length));
     }
 
+    /// Returns when the latest pause was noticed.
+    pub(crate) fn last_noticed(&self) -> Option<Tick> {
+        self.0.last().map(|(noticed, _)| *noticed)
+    }
+
     /// Moves the time of some evidence back by the pauses since then, so that its age includes
     /// them. Returns `None` if the result is before the node's start.
     pub(crate) fn backdate(&self, time: Tick) -> Option<Tick> {

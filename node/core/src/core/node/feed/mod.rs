@@ -38,6 +38,8 @@ const MAX_UNSENT_BYTES: usize = 16 << 20;
 /// How long a request waits at most while the node lacks a cursor for another replica. Without
 /// that, the reader could not resume there.
 const YOUNG_WAIT: Duration = Duration::from_secs(1);
+/// Readers are told of a pause again after this time, since their pages may have been in flight.
+const RETELL_AFTER: Duration = Duration::from_millis(500);
 
 /// The requests of the change feed.
 #[derive(Default)]
@@ -56,6 +58,8 @@ pub(super) struct Feed {
     unsent: VecDeque<Unsent>,
     unsent_bytes: usize,
     progress_cache: ProgressCache,
+    /// When the machine's latest pause was noticed, and whether readers were told a second time.
+    told_pause: Option<(Tick, bool)>,
 }
 
 /// A page that waits until the log is durable up to `position`.
@@ -109,8 +113,8 @@ impl Feed {
         id
     }
 
-    /// Ends all waiting, because readers need the cuts of a new placement.
-    pub(super) fn handle_placement(&mut self, now: Tick) {
+    /// Ends all waiting, because readers need new cuts or watermarks.
+    pub(super) fn answer_all(&mut self, now: Tick) {
         self.progress_cache.clear();
         while let Some((_, id)) = self.parked.first().copied() {
             self.wake(id);
@@ -178,6 +182,12 @@ impl Node {
     /// Takes all steps that are due. Call it after every input.
     pub(super) fn advance_feed(&mut self, now: Now, out: &mut dyn Outbox) {
         self.wake_polls();
+        // Earlier pages have overstated their watermarks by the length of the pause.
+        let noticed = self.gossip.timekeeper.pauses().last_noticed();
+        let pause = noticed.map(|it| (it, now.tick.since(it) > RETELL_AFTER));
+        if std::mem::replace(&mut self.feed.told_pause, pause) != pause {
+            self.feed.answer_all(now.tick);
+        }
         let is_ending = self.is_stopping || self.is_drained;
         while let Some((until, id)) = self.feed.parked.first().copied()
             && (until <= now.tick || is_ending)
