@@ -3,7 +3,7 @@
 //! After each batch the writer thread sleeps for
 //! [`Engine::write_pause`](crate::Engine::write_pause). Replies wait for the log, so clients that
 //! wait for their replies slow down with it, and the thread that updates keys never sleeps. Clients
-//! that do not wait for replies are refused once they have written more than [`LONGEST_PAUSE`]
+//! that do not wait for replies are refused once they have written more than [`USUAL_PAUSE`]
 //! covers.
 //!
 //! The pause grows with the memtable, because that is what has to be flushed and merged. Large
@@ -33,6 +33,11 @@ const MEMTABLES_WITHOUT_PAUSE: f64 = 1.5;
 const SHORTEST_PAUSE: Duration = Duration::from_millis(1);
 /// The longest single pause. Writes beyond what it covers are refused.
 const LONGEST_PAUSE: Duration = Duration::from_millis(100);
+/// Only a batch of at most [`SMALL_BATCH_BYTES`] may cause a longer pause than this. Every client
+/// waits for a pause, so a few that write in bulk must not cause long ones.
+const USUAL_PAUSE: Duration = Duration::from_millis(10);
+/// About 2,500 small writes.
+const SMALL_BATCH_BYTES: f64 = 524_288.0;
 
 /// How much the writer thread has to slow down.
 pub(crate) struct Pace {
@@ -81,8 +86,9 @@ impl Pace {
         let seconds_per_byte = (doublings.exp2() - 1.0) / BYTES_PER_SECOND;
         let pause = grown as f64 * seconds_per_byte * 1e9;
         self.pause.fetch_add(pause as u64, Ordering::Relaxed);
-        let covered = LONGEST_PAUSE.as_secs_f64() / seconds_per_byte;
-        unflushed.saturating_add(covered as u64)
+        let covered = |pause: Duration| pause.as_secs_f64() / seconds_per_byte;
+        let allowed = SMALL_BATCH_BYTES.clamp(covered(USUAL_PAUSE), covered(LONGEST_PAUSE));
+        unflushed.saturating_add(allowed as u64)
     }
 
     /// Takes the pause that is owed, or zero if it is not worth a sleep yet.
@@ -178,6 +184,17 @@ mod tests {
             steps > 10 && behind < 0.0,
             "{behind} rounds after {steps} steps"
         );
+    }
+
+    #[test]
+    fn only_small_batches_cause_long_pauses() {
+        for (work, millis) in [(2, 9..=10), (3, 25..=35), (9, 99..=100)] {
+            let pace = super::Pace::new();
+            pace.set_work(work, 1);
+            pace.add_pause(pace.add_pause(0, 0, 1), 0, 1);
+            let pause = pace.take_pause().as_millis();
+            assert!(millis.contains(&pause), "{pause} ms after {work} rounds");
+        }
     }
 
     /// Clients that do not wait for their replies are not slowed down by late ones.

@@ -40,8 +40,8 @@ use crate::table::{PassedOver, RunCursor, Table};
 
 /// Level 0 is merged when it has this many tables.
 pub(crate) const COMPACT_AT: usize = 4;
-/// An engine is large if its levels below level 1 hold this many memtables.
-const LARGE_FROM: u64 = 16;
+/// An engine is large if its levels below level 0 hold this many memtables.
+const LARGE_FROM: u64 = 2;
 /// The target length of a level, as a multiple of the level above.
 const GROWTH: u64 = 10;
 /// When idle, a few superseded entries are reason enough to merge all tables, if at least this
@@ -177,7 +177,7 @@ impl Engine {
     }
 
     fn has_much_data(&self, levels: &Levels) -> bool {
-        let deep: u64 = (2..MAX_LEVELS).map(|level| levels.bytes(level)).sum();
+        let deep: u64 = (1..MAX_LEVELS).map(|level| levels.bytes(level)).sum();
         deep >= LARGE_FROM * self.options.memtable_bytes
     }
 
