@@ -68,7 +68,7 @@ impl LoadClass {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub struct Ticket {
-    weight: u8,
+    weight: u16,
     /// A hash of the key, if requests for one key take turns.
     bucket: Option<u8>,
 }
@@ -76,7 +76,7 @@ pub struct Ticket {
 impl Ticket {
     /// Returns what a batch of this many keys counts for.
     pub fn batch(keys: usize) -> Self {
-        let weight = u8::try_from(keys.div_ceil(4).max(1)).unwrap_or(u8::MAX);
+        let weight = u16::try_from(keys.div_ceil(4).max(1)).unwrap_or(u16::MAX);
         Self {
             weight,
             bucket: None,
@@ -86,9 +86,7 @@ impl Ticket {
     /// Lets a request count by its bytes if these weigh more.
     #[must_use]
     pub fn with_bytes(self, bytes: usize) -> Self {
-        let weight = u8::try_from(bytes >> 14)
-            .unwrap_or(u8::MAX)
-            .max(self.weight);
+        let weight = u16::from(u8::try_from(bytes >> 14).unwrap_or(u8::MAX)).max(self.weight);
         Self { weight, ..self }
     }
 }

@@ -285,7 +285,7 @@ impl Core {
             let (is_slow, is_open) = (now.since(began) > SLOW, open > items.len().div_ceil(4));
             // Single operations would only add to an overload. But only they keep their slots while
             // their unanswered attempts still load the cluster.
-            let is_overload = failure.map_or(is_slow, |it| it != Status::Timeout)
+            let is_overload = failure.map_or(is_slow && !is_open, |it| it != Status::Timeout)
                 && self.gates.is_queueing(class);
             if (is_slow || is_open) && !is_overload {
                 self.auto_batches
