@@ -47,6 +47,9 @@ TUNING: dict[str, object] = {
     "trickle_fsync": True,
     "paxos_variant": "v2",
     "paxos_state_purging": "repaired",
+    # Under overload, nodes then drop the requests that the client has given up.
+    "cql_start_time": "QUEUE",
+    "native_transport_timeout": "2s",
 }
 
 

@@ -22,7 +22,7 @@ import serial_puts
 import tail
 from dunlin_dev import Cluster
 from peers import output
-from plan import KEYS, Figures, Plan, cells, row
+from plan import KEYS, Figures, Plan, cells, ratio, row
 
 # The words of `dunlin bench`, and the number of clients.
 WORKLOADS = [
@@ -34,6 +34,10 @@ WORKLOADS = [
     ("put --batch 100", 8),
     ("get --batch 100", 8),
 ]
+# The same for `cost_per_key`, with the clients per node.
+COST_WORKLOADS = {"put": 64, "get": 64, "get --no-auto-batch": 64, "cas": 64}
+COST_WORKLOADS |= {"put --batch 100": 2, "get --batch 100": 2}
+COST_KEYS = 20_000
 # wrk asks for the keys of `dunlin bench`. Its arguments are the method and a seed.
 WRK_SCRIPT = f"""
 function init(words) method = words[1]; math.randomseed(tonumber(words[2])) end
@@ -120,6 +124,32 @@ def own(plan: Plan) -> Figures:
         rows.append(plan.in_turns(name, partial(distinct, "--hot"), distinct))
         # The part `cluster` has the page's figure for each of these workloads.
         return {"rows": [row(it[0], it[-1]) for it in map(cells, rows)], "throughputs": rows}
+
+
+def cost_per_key(plan: Plan) -> Figures:
+    """Compares the nodes' CPU time per key in two sizes of cluster, less their idle CPU time."""
+    keys = min(COST_KEYS, plan.sizes.bulk_keys)
+
+    def micros(nodes: int) -> list[float]:
+        with plan.cluster(keys, "--nodes", str(nodes), "--partition-bits", "12") as (cluster, _):
+            time.sleep(plan.sizes.seconds)
+            before = growth.cpu_seconds(cluster)
+            time.sleep(plan.sizes.seconds)
+            idle = (growth.cpu_seconds(cluster) - before) / plan.sizes.seconds * 1e6
+            reports = (
+                plan.report(cluster, *work.split(), "--keys", keys, "--clients", clients * nodes)
+                for work, clients in COST_WORKLOADS.items()
+            )
+            return [
+                it["cpu"]["nodes_micros_per_operation"] - idle / it["per_second"] for it in reports
+            ]
+
+    runs = [(micros(3), micros(12)) for _ in range(plan.sizes.runs)]
+    rows = []
+    for number, work in enumerate(COST_WORKLOADS):
+        small, large = (median(it[size][number] for it in runs) for size in (0, 1))
+        rows.append(row(f"`{work}`", f"{small:.1f}", f"{large:.1f}", ratio(large, small)))
+    return {"rows": rows, "keys": keys}
 
 
 def serial(plan: Plan) -> Figures:

@@ -56,15 +56,16 @@ class Part:
 
 JAVA = ("java", "mvn")
 PARTS = {
-    "cassandra": Part(database_parts.cassandra, JAVA, "peer-load", minutes=90),
-    "cassandra-synced": Part(database_parts.cassandra_synced, JAVA, "peer-load", minutes=60),
+    "cassandra": Part(database_parts.cassandra, JAVA, "peer-load", minutes=180),
+    "cassandra-synced": Part(database_parts.cassandra_synced, JAVA, "peer-load", minutes=120),
     "etcd": Part(database_parts.etcd, ("go",), "peer-load", minutes=45),
     "redis": Part(peer_parts.redis, ("valkey-server", "kvrocks"), minutes=40),
     "garage": Part(peer_parts.garage, ("garage", "wrk", "curl")),
-    "engine": Part(peer_parts.engine, helper="engine"),
+    "engine": Part(peer_parts.engine, helper="engine", minutes=40),
     "cluster": Part(cluster_parts.throughput, ("wrk",)),
     "serial": Part(cluster_parts.serial),
     "own": Part(cluster_parts.own, ("wrk",)),
+    "nodes": Part(cluster_parts.cost_per_key),
     "hot-key": Part(feature_parts.hot_key),
     "overload": Part(overload.measure),
     "watches": Part(feature_parts.watch),
@@ -218,7 +219,7 @@ def arguments() -> argparse.Namespace:
     switch("--partial", help="write the pages even if parts are missing, and say so there")
     switch("--allow-busy", help="start on a busy machine, and say so on the page")
     add("--commit", help="the commit that the binaries were built from (default: HEAD)")
-    limit = "time limit of each part (default: 20 to 90, or 180 for other sizes and parts)"
+    limit = "time limit of each part (default: 20 to 180, by part and sizes)"
     add("--part-minutes", type=float, metavar="N", help=limit)
     add = parser.add_argument_group("prebuilt helpers").add_argument
     for name, words in HELPERS.items():

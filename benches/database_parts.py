@@ -71,10 +71,10 @@ class Comparison:
         return json.loads(subprocess.check_output([*map(str, self.peer_load), *words], text=True))
 
     def warm_up(self, workloads: list[str], seconds: int) -> None:
-        """Stores the keys, and keeps the peer busy for about so long, including its load phase."""
+        """Stores the keys, and keeps the peer busy for about so long."""
         self.run(OURS, "load")
-        end = time.monotonic() + seconds
         self.run(THEIRS, "load")
+        end = time.monotonic() + seconds
         for number, work in enumerate(cycle(workloads)):
             if number < len(workloads):
                 self.run(OURS, work, seconds=1)

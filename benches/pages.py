@@ -49,8 +49,10 @@ HEADLINES = {
     ),
 }
 
-# These rows may understate Garage (see README.md), so they never count as Dunlin's best.
-DOUBTFUL = ("4 KiB GETs/s", "4 KiB PUTs/s, 8 clients")
+# These rows never count as Dunlin's best. The first two may understate Garage (see README.md), and
+# the others are not plain throughputs.
+DOUBTFUL = ["4 KiB GETs/s", "4 KiB PUTs/s, 8 clients", "Overload", "Frozen node"]
+DOUBTFUL += ["Auto-batched overwrites", "p99 at half of Cassandra's capacity"]
 
 # For each peer and workload, Dunlin's ratio as the tables print it.
 Ratios = dict[str, dict[str, str]]

@@ -7,9 +7,10 @@ import sys
 import tempfile
 import time
 import tomllib
+from collections.abc import Callable
 from functools import partial
 from pathlib import Path
-from statistics import median
+from statistics import harmonic_mean, median
 
 import beside_redis
 from dunlin_dev import folder_on_disk
@@ -19,6 +20,8 @@ from s3_load import OBJECTS, Bucket
 
 # The keys of the engine bench's row `get-10x`, rounded.
 BEYOND_CACHE_KEYS = 8_000_000
+# Lets the engine bench's row `large` write 4 GiB, which takes about ten seconds.
+LARGE_SCALE = 8
 
 
 def valkey(plan: Plan) -> Figures:
@@ -61,6 +64,13 @@ def garage(plan: Plan) -> Figures:
             output("curl", "-fsS", "-o", "/dev/null", *(["-T", file] if is_put else []), *words)
             return (mib << 20) / 1e6 / (time.monotonic() - began)
 
+        def sustained(transfer: Callable[[], float]) -> float:
+            """Repeats a transfer for a whole run, and returns the MB/s of all."""
+            rates = [transfer()]
+            while sum((mib << 20) / 1e6 / it for it in rates) < plan.sizes.peer_seconds:
+                rates.append(transfer())
+            return float(harmonic_mean(rates))
+
         config = tomllib.loads(Path(f"{cluster.data}/n1/config.toml").read_text())
         token = cluster.ask("token", "create", "bench", "--write", "default", "--s3")
         keys = token["access_key"], token["secret_key"]
@@ -74,8 +84,9 @@ def garage(plan: Plan) -> Figures:
         gets = plan.in_turns("4 KiB GETs/s", *small_gets)
         for method in ["PUT", "GET"]:
             moves = (partial(move, method == "PUT", [it.signed(method, "large")]) for it in both)
-            rows.append(plan.in_turns(f"Large {method}, MB/s", *moves))
-        uploads = (partial(it.multipart, mib) for it in both)
+            runs_of = (partial(sustained, it) for it in moves)
+            rows.append(plan.in_turns(f"Large {method}, MB/s", *runs_of))
+        uploads = (partial(sustained, partial(it.multipart, mib)) for it in both)
         rows.append(plan.in_turns("Multipart upload, MB/s", *uploads))
         # With 64 clients, one of Garage's PUTs can outlast a run.
         small_puts = (partial(it.small, "PUT", 8, plan.sizes.peer_seconds) for it in both)
@@ -116,7 +127,6 @@ def engine(plan: Plan) -> Figures:
     }
     short = {
         "durable-64": "Synced puts, 64 threads",
-        "large": "16 KiB puts",
         "get": "Random gets",
         "scan": "Scan",
     }
@@ -124,6 +134,7 @@ def engine(plan: Plan) -> Figures:
     load_runs = 1 if is_long else runs
     groups = [
         (load, keys / 100e6, load_runs),
+        ({"large": "16 KiB puts"}, LARGE_SCALE * few / 1e6, runs),
         (short, few / 1e6, runs),
         *([({"get-10x": "Gets, ten times the cache"}, 1, runs)] if is_long else []),
         ({"space": "Space amplification, five overwrites"}, few / 1e6, 1),
@@ -142,6 +153,6 @@ def engine(plan: Plan) -> Figures:
         "rows": rows,
         "version": re.findall(r"librocksdb\.so\.([\d.]+)", output("ldd", plan.helper))[0],
         "few_keys": few,
-        "large_mib": max(32_768 * few // 1_000_000, 1_000) / 64,
+        "large_mib": max(LARGE_SCALE * 32_768 * few // 1_000_000, 1_000) / 64,
         "single": "The load and the" if load_runs < runs else "The",
     }

@@ -30,14 +30,14 @@ class Sizes:
     seconds: int = size(3, "length of a run")
     runs: int = size(3, "runs for each median")
     object_mib: int = size(256, "large object in `garage`; `wan` uses half, `background` a quarter")
-    engine_keys: int = size(3_000_000, "keys that `engine` loads")
+    engine_keys: int = size(6_000_000, "keys that `engine` loads")
     growth_keys: int = size(3_000_000, "largest size in `growth`; `one-node` has five times that")
     bulk_keys: int = size(1_000_000, "keys to list, rebalance and back up")
     background_keys: int = size(150_000, "keys in `background`")
     keyspaces: int = size(200, "keyspaces to create")
     peer_seconds: int = size(10, "length of a run beside Cassandra, etcd, Valkey or Garage")
     peer_keys: int = size(300_000, "keys beside Cassandra and etcd")
-    warm_up_seconds: int = size(480, "load that warms up Cassandra's JVMs")
+    warm_up_seconds: int = size(600, "load that warms up Cassandra's JVMs")
     idle_seconds: int = size(300, "longest wait until Dunlin and Cassandra or etcd are idle")
 
 

@@ -60,7 +60,7 @@ def test_the_readme_leads_with_cassandra_and_shows_the_worst_and_best_row() -> N
 
 
 def test_a_doubtful_row_may_be_the_worst_but_never_the_best() -> None:
-    ratios = {"Large GET, MB/s": "3.0"} | dict(zip(pages.DOUBTFUL, ["40", "0.50"], strict=True))
+    ratios = {"Large GET, MB/s": "3.0"} | dict(zip(pages.DOUBTFUL[:2], ["40", "0.50"], strict=True))
     assert pages.extremes("Garage", ratios) == row(
         "Garage", "4 KiB PUTs/s, 8 clients: **0.50×**", "Large GET, MB/s: **3.0×**"
     )

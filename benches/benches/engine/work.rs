@@ -11,8 +11,8 @@ use crate::store::{CACHE_BYTES, Kind, Store};
 
 /// The length of a large value.
 const LARGE: usize = 16 << 10;
-/// How long durable puts are measured.
-const TIMED: Duration = Duration::from_secs(4);
+/// How long durable puts and reads are measured, at a scale of 1 or more.
+const TIMED: Duration = Duration::from_secs(10);
 /// The length of a key and a small value together.
 const ENTRY: u64 = (crate::keys::KEY_LEN + VALUE_LEN) as u64;
 
@@ -41,6 +41,7 @@ impl Work {
     pub(crate) fn measure(self, kind: Kind, dir: &Path, scale: f64, step: usize) -> Vec<Measured> {
         let scaled = |count: u64| ((count as f64 * scale) as u64).max(1000);
         let million = scaled(1_000_000);
+        let time = TIMED.mul_f64(scale.min(1.0));
         if (self, step) == (Self::Reopen, 1) {
             return open_again(kind, dir, scaled(5_000_000));
         }
@@ -51,8 +52,8 @@ impl Work {
                 store.load(&mut (0..million), VALUE_LEN);
                 vec![Measured::rate(Row::Load, million, &meter)]
             }
-            Self::PutDurably(1) => vec![put_durably(Row::DurableOne, store, 1)],
-            Self::PutDurably(writers) => vec![put_durably(Row::DurableMany, store, writers)],
+            Self::PutDurably(1) => vec![put_durably(Row::DurableOne, store, 1, time)],
+            Self::PutDurably(writers) => vec![put_durably(Row::DurableMany, store, writers, time)],
             Self::Read => {
                 fill(store, million);
                 let there = |n| {
@@ -65,22 +66,22 @@ impl Work {
                 let absent = |n| assert_eq!(store.get(&absent_key(mix(n) % million)), None);
                 // The first gets fill the caches.
                 vec![
-                    repeat(Row::GetAbsent, 2 * million, absent),
-                    scan(Row::Scan, store, 3, million),
-                    repeat(Row::Get, 2 * million, there),
+                    repeat(Row::GetAbsent, time, absent),
+                    scan(Row::Scan, store, time, million),
+                    repeat(Row::Get, time, there),
                 ]
             }
             Self::ScanMany => {
                 fill(store, 5 * million);
-                vec![scan(Row::ScanMany, store, 1, 5 * million)]
+                vec![scan(Row::ScanMany, store, time, 5 * million)]
             }
             Self::ReadBeyondCache => {
                 let keys = scaled(10 * CACHE_BYTES / ENTRY);
                 fill(store, keys);
                 let there = |n| assert_eq!(store.get(&key(mix(n) % keys)), Some(VALUE_LEN));
                 // Other keys fill the caches than are measured.
-                (million..2 * million).for_each(there);
-                vec![repeat(Row::GetBeyondCache, million, there)]
+                (1..=million).map(u64::wrapping_neg).for_each(there);
+                vec![repeat(Row::GetBeyondCache, time, there)]
             }
             Self::LoadMost => load_evenly(store, 100 * million),
             Self::LoadMany => {
@@ -193,28 +194,32 @@ fn fill(store: &dyn Store, keys: u64) {
     store.scan();
 }
 
-fn scan(row: Row, store: &dyn Store, rounds: u64, keys: u64) -> Measured {
-    let meter = Meter::start();
-    for _ in 0..rounds {
+fn scan(row: Row, store: &dyn Store, time: Duration, keys: u64) -> Measured {
+    let (meter, mut rounds) = (Meter::start(), 0);
+    while rounds == 0 || meter.elapsed() < time {
+        rounds += 1;
         assert_eq!(store.scan(), (keys, keys * ENTRY), "every entry is there");
     }
     Measured::rate(row, rounds * keys, &meter)
 }
 
-fn repeat(row: Row, count: u64, mut act: impl FnMut(u64)) -> Measured {
-    let meter = Meter::start();
-    (0..count).for_each(&mut act);
+fn repeat(row: Row, time: Duration, mut act: impl FnMut(u64)) -> Measured {
+    let (meter, mut count) = (Meter::start(), 0);
+    while count == 0 || meter.elapsed() < time {
+        (count..count + 1_000).for_each(&mut act);
+        count += 1_000;
+    }
     Measured::rate(row, count, &meter)
 }
 
-fn put_durably(row: Row, store: &dyn Store, writers: u64) -> Measured {
+fn put_durably(row: Row, store: &dyn Store, writers: u64, time: Duration) -> Measured {
     let next = AtomicU64::new(0);
     let meter = Meter::start();
     std::thread::scope(|scope| {
         for _ in 0..writers {
             scope.spawn(|| {
                 let mut value = vec![0; VALUE_LEN];
-                while meter.elapsed() < TIMED {
+                while meter.elapsed() < time {
                     let n = next.fetch_add(1, Ordering::Relaxed);
                     fill_value(n, &mut value);
                     store.put_durable(&key(n), &value);
