@@ -8,8 +8,10 @@ import subprocess
 import sys
 import time
 from collections.abc import Callable
+from contextlib import suppress
 from functools import partial
 from itertools import cycle
+from pathlib import Path
 from statistics import median
 from threading import Timer
 from typing import Any
@@ -83,6 +85,14 @@ class Comparison:
             told = self.run(THEIRS, work, seconds=min(self.sizes.peer_seconds, max(seconds, 1)))
             print(f"warm-up of the peer: {work}, {told['per_second']:,.0f}/s", flush=True)
 
+    def fill_page_cache(self) -> None:
+        """Reads both stores' files, since a VM may drop the pages that were idle for minutes."""
+        files = [Path(self.cluster.program), *Path(self.cluster.data).parent.rglob("*")]
+        for path in (it for it in files if it.is_file() and "commitlog" not in it.parts):
+            with suppress(FileNotFoundError), path.open("rb", buffering=0) as file:
+                while file.read(1 << 20):
+                    pass
+
     def wait_until_idle(self) -> None:
         """Waits out compaction and garbage collection, which would slow the other store's run."""
         pids = [*growth.pids(self.cluster), *self.pids]
@@ -100,6 +110,7 @@ class Comparison:
         reports: list[list[Report]] = [[], []]
         for store in [OURS, THEIRS] * self.sizes.runs:
             self.wait_until_idle()
+            self.fill_page_cache()
             reports[store].append(told := load(store))
             if told["errors"].keys() - {"PRECONDITION_FAILED"}:
                 who = "Dunlin" if store == OURS else "the peer"

@@ -156,7 +156,11 @@ def report(samples: list[Sample]) -> Figures:
 def measure(plan: Plan) -> Figures:
     """The part `steady` of `compare.py`."""
     minutes, keys = (1, 20_000) if plan.sizes == QUICK else (60, KEYS)
-    return report(list(sampled(plan.program, minutes, keys))) | {"minutes": minutes, "keys": keys}
+    samples = []
+    for sample in sampled(plan.program, minutes, keys):
+        samples.append(sample)
+        print(*(f"{name} {it:.1f}" for name, it in sample.items()), sep=", ", flush=True)
+    return report(samples) | {"minutes": minutes, "keys": keys}
 
 
 def main() -> None:
