@@ -3,6 +3,8 @@
 
 Closed-loop gets and overwrites run on far more data than the cache holds, beside a fixed rate of
 puts with a TTL and of deletes. The last sixth of the run is compared with the second sixth.
+After each window, a small second cluster gets half a second of load. This control shows whether the
+machine's own speed has changed.
 
 Tombstones are kept for three hours, and collected once an hour. So the cluster first gets as many
 as the run will write, and restarts with its clock four hours ahead, which needs a C compiler. The
@@ -34,6 +36,8 @@ KEYS, VALUE_BYTES, CACHE_BYTES_PER_KEY = 1_000_000, 1_000, 16
 CHURN = 100
 # A node collects tombstones only once its clock has been confirmed for this long.
 COLLECTION_DELAY_SECONDS = 140
+CONTROL_KEYS = 10_000
+CONTROL_LOAD = f"bench mixed --stored --keys {CONTROL_KEYS} --seconds 0.5"
 # Each series' title, and the range allowed for its last sixth over its second sixth. Resources are
 # taken from the node that uses the most.
 SERIES = {
@@ -42,6 +46,7 @@ SERIES = {
     "memory": ("RSS, MB", 0, 1.2),
     "descriptors": ("Descriptors", 0, 1.2),
     "disk": ("Disk use, MB", 0, 1.2),
+    "control": ("Control, 1,000 requests/s", 0, float("inf")),
 }
 
 Sample = dict[str, float]
@@ -99,14 +104,19 @@ def sampled(program: str, minutes: int, keys: int) -> Iterator[Sample]:
     load = f"bench mixed --stored --keys {keys} --value-size {VALUE_BYTES} --seconds {seconds}"
     with ExitStack() as stack, ThreadPoolExecutor(1) as pool:
         cluster = prepare(stack, program, keys, windows * step)
+        folder = stack.enter_context(tempfile.TemporaryDirectory(dir=folder_on_disk()))
+        control = Cluster(program, folder, stack.enter_context(Processes()))
+        control.ask("bench", "load", "--keys", CONTROL_KEYS)
         nodes, began = [Path(f"/proc/{it}") for it in pids(cluster)], time.monotonic()
         for window in range(windows):
             failures = pool.submit(churn, cluster, range(window * step, (window + 1) * step))
             told = cluster.ask(*load.split())
+            beside = control.ask(*CONTROL_LOAD.split())
             pages = max(int((it / "statm").read_text().split()[1]) for it in nodes)
             yield {
                 "minute": (time.monotonic() - began) / 60,
                 "throughput": told["per_second"] / 1e3,
+                "control": beside["per_second"] / 1e3,
                 "p99": told["latency_micros"]["p99"] / 1e3,
                 "errors": sum(told["errors"].values()) + failures.result(),
                 "memory": pages * os.sysconf("SC_PAGE_SIZE") / 1e6,
@@ -139,7 +149,7 @@ def report(samples: list[Sample]) -> Figures:
     tombstones = [it["tombstones"] / 1e3 for it in samples]
     charts.append(("Tombstones, thousands", tombstones, round(max(tombstones))))
     style = 'font-family="system-ui, sans-serif" font-size="13" fill="#7a828e"'
-    svg = [f'<svg xmlns="http://www.w3.org/2000/svg" width="680" viewBox="0 0 680 720" {style}>']
+    svg = [f'<svg xmlns="http://www.w3.org/2000/svg" width="680" viewBox="0 0 680 960" {style}>']
     for number, chart in enumerate(charts):
         svg.append(f'<g transform="translate(0 {number // 2 * 240})">')
         svg += [*panel(number % 2 * 340, *chart, places, "Minutes"), "</g>"]
