@@ -6,11 +6,13 @@ import socket
 import subprocess
 import sys
 import time
+from collections.abc import Iterator
+from contextlib import contextmanager
 from ctypes.util import find_library
 from pathlib import Path
 
 from dunlin_dev import Processes, folder_on_disk
-from peers import free_ports
+from peers import free_ports, output
 
 VERSION = "5.0.9"
 HOSTS = ["127.0.7.1", "127.0.7.2", "127.0.7.3"]
@@ -90,6 +92,8 @@ def command(home: Path) -> list[str]:
         "cassandra.config": (home / "cassandra.yaml").as_uri(),
         "cassandra.storagedir": home,
         "cassandra-foreground": "yes",
+        # After serial reads, this periodic job takes all cores for minutes, in either store's run.
+        "cassandra.disable_paxos_auto_repairs": "true",
         "logback.configurationFile": home / "logback.xml",
         "io.netty.tryReflectionSetAccessible": "true",
     }
@@ -129,3 +133,18 @@ class Cassandra:
                     sys.exit(f"Cassandra does not start:\n{told[-4_000:]}")
                 time.sleep(0.5)
             self.nodes[f"{host}:{ports[1]}"] = server.pid
+
+    @contextmanager
+    def compiling_first(self) -> Iterator[None]:
+        """Raises the priority of the JIT compilers, which starve beside a hundred busy threads."""
+        listed = output("ps", "-Lo", "tid,comm", "-p", ",".join(map(str, self.nodes.values())))
+        threads = [it.split()[0] for it in listed.splitlines() if "Compiler" in it]
+
+        def renice(niceness: int) -> bool:
+            words = ["renice", str(niceness), "-p", *threads]
+            return subprocess.run(words, capture_output=True, check=False).returncode == 0
+
+        if not renice(-15):
+            print("warning: without root, the JVMs need --warm-up-seconds 1800", file=sys.stderr)
+        yield
+        renice(0)

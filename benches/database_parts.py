@@ -40,11 +40,16 @@ FREEZE_AFTER_SECONDS = 2
 WORKLOADS = {f"YCSB {it}": f"ycsb-{it.lower()}" for it in "ABCDEF"}
 WORKLOADS |= {"Linearizable read": "serial", "Compare-and-set": "cas"}
 SYNCED_ROWS = ["YCSB A", "YCSB C", "YCSB F", "Linearizable read", "Compare-and-set"]
+# Rows that Dunlin runs again with a flag. They share the peer's runs with the plain row.
+VARIANTS = {
+    ("cassandra", "YCSB B"): ("YCSB B, unbatched", "--no-auto-batch"),
+    ("cassandra", "Sustained overwrites"): ("Auto-batched overwrites", "--auto-batch"),
+}
 
 # What `dunlin bench --json` prints.
 Report = Any
 # Runs a load against the store with this index, and returns its report.
-Load = Callable[[int], Report]
+Load = Callable[..., Report]
 OURS, THEIRS = 0, 1
 
 
@@ -59,13 +64,13 @@ class Comparison:
         self.rows: list[str] = []
         self.busy_starts = 0
 
-    def run(self, store: int, work: str, *flags: str, **given: object) -> Report:
+    def run(self, store: int, work: str, flag: str = "", **given: object) -> Report:
         """Runs a workload once. `given` replaces or adds options of `dunlin bench`."""
         keys = min(CAS_KEYS, self.sizes.peer_keys) if work == "cas" else self.sizes.peer_keys
         options = {"keys": keys, "clients": CLIENTS, "value_size": VALUE_BYTES}
         # With a new seed, workloads D and E insert new keys.
         options |= {"seconds": self.sizes.peer_seconds, "seed": random.getrandbits(32)}
-        words = [work, *flags, *([] if work in ("load", "put", "cas") else ["--stored"])]
+        words = [work, *flag.split(), *([] if work in ("load", "put", "cas") else ["--stored"])]
         words += [f"--{name.replace('_', '-')}={it}" for name, it in (options | given).items()]
         if store == OURS:
             order = ["--unsorted"] if work == "ycsb-e" and self.peer == "cassandra" else []
@@ -106,15 +111,23 @@ class Comparison:
         print("warning: the stores are still busy, and the page will say so", file=sys.stderr)
 
     def measure(self, name: str, load: Load, by_latency: bool = False) -> list[list[Report]]:
-        """Runs a load on both stores in turns, and adds its row. Returns each store's reports."""
-        reports: list[list[Report]] = [[], []]
-        for store in [OURS, THEIRS] * self.sizes.runs:
+        """Runs a load on both stores in turns, and adds its rows. Returns each store's reports."""
+        loads = {name: partial(load, OURS)}
+        if variant := VARIANTS.get((self.peer, name)):
+            loads[variant[0]] = partial(load, OURS, flag=variant[1])
+        loads[self.peer] = partial(load, THEIRS)
+        reports: dict[str, list[Report]] = {it: [] for it in loads}
+        for who in [*loads] * self.sizes.runs:
             self.wait_until_idle()
             self.fill_page_cache()
-            reports[store].append(told := load(store))
-            if told["errors"].keys() - {"PRECONDITION_FAILED"}:
-                who = "Dunlin" if store == OURS else "the peer"
-                print(f"warning: {name}, in {who}: {told['errors']}", file=sys.stderr)
+            reports[who].append(told := loads[who]())
+            print(f"{who}: {told['per_second']:,.0f}/s, errors: {told['errors']}", flush=True)
+        theirs = reports.pop(self.peer)
+        for title, ours in reports.items():
+            self.add_row(title, [ours, theirs], by_latency)
+        return [reports[name], theirs]
+
+    def add_row(self, name: str, reports: list[list[Report]], by_latency: bool) -> None:
         rates = [throughput(it) for it in reports]
         tails = [latency_millis(it, "p99") for it in reports]
         cpu = [median(it["cpu"]["nodes_micros_per_operation"] for it in of) for of in reports]
@@ -122,23 +135,19 @@ class Comparison:
         pairs = "{:,.1f}/{:,.1f}".format(*tails), "{:,.0f}/{:,.0f}".format(*cpu)
         self.rows.append(row(name, *(f"{it:,.0f}" for it in rates), lead, *pairs))
         print(self.rows[-1], flush=True)
-        return reports
 
     def measure_workloads(self, names: list[str]) -> dict[str, list[list[Report]]]:
         return {it: self.measure(it, partial(self.run, work=WORKLOADS[it])) for it in names}
 
-    def overwrite_in_batches(self, store: int, seconds: int) -> Report:
-        return self.run(store, "put", *(["--auto-batch"] if store == OURS else []), seconds=seconds)
-
     def with_frozen_node(self, store: int, speculate_after_millis: float) -> Report:
         """Runs YCSB A while a node is stopped, so that its connections stay open but silent."""
         pid = (growth.pids(self.cluster) if store == OURS else self.pids)[-1]
-        flags = [] if store == OURS else [f"--speculate-after={speculate_after_millis:.0f}ms"]
+        flag = "" if store == OURS else f"--speculate-after={speculate_after_millis:.0f}ms"
         seconds = self.sizes.peer_seconds + FREEZE_AFTER_SECONDS
         freeze = Timer(FREEZE_AFTER_SECONDS, os.kill, [pid, signal.SIGSTOP])
         freeze.start()
         try:
-            return self.run(store, "ycsb-a", *flags, seconds=seconds)
+            return self.run(store, "ycsb-a", flag, seconds=seconds)
         finally:
             freeze.cancel()
             freeze.join()
@@ -175,13 +184,13 @@ def cassandra(plan: Plan) -> Figures:
     with plan.cluster(keys=0) as (cluster, folder):
         peer = Cassandra(folder, cluster.processes, is_synced=False)
         both = Comparison(plan, cluster, "cassandra", peer.nodes)
-        both.warm_up([*WORKLOADS.values()], plan.sizes.warm_up_seconds)
+        with peer.compiling_first():
+            both.warm_up([*WORKLOADS.values()], plan.sizes.warm_up_seconds)
         healthy = both.measure_workloads([*WORKLOADS])["YCSB A"][THEIRS]
         half = partial(both.run, work="ycsb-a", rate=max(int(throughput(healthy) / 2), 1))
         both.measure("p99 at half of Cassandra's capacity", half, by_latency=True)
         seconds = 3 * plan.sizes.peer_seconds
         puts = both.measure("Sustained overwrites", partial(both.run, work="put", seconds=seconds))
-        both.measure("Auto-batched overwrites", partial(both.overwrite_in_batches, seconds=seconds))
         both.measure("Overload", partial(both.overloaded, capacities=[*map(throughput, puts)]))
         delay = max(latency_millis(healthy, "p90"), 1)
         both.measure("Frozen node", partial(both.with_frozen_node, speculate_after_millis=delay))
@@ -192,7 +201,8 @@ def cassandra_synced(plan: Plan) -> Figures:
     with plan.cluster(keys=0) as (cluster, folder):
         peer = Cassandra(folder, cluster.processes, is_synced=True)
         both = Comparison(plan, cluster, "cassandra", peer.nodes)
-        both.warm_up([WORKLOADS[it] for it in SYNCED_ROWS], plan.sizes.warm_up_seconds)
+        with peer.compiling_first():
+            both.warm_up([WORKLOADS[it] for it in SYNCED_ROWS], plan.sizes.warm_up_seconds)
         both.measure_workloads(SYNCED_ROWS)
         return both.figures(VERSION)
 

@@ -37,7 +37,7 @@ class Sizes:
     keyspaces: int = size(200, "keyspaces to create")
     peer_seconds: int = size(10, "length of a run beside Cassandra, etcd, Valkey or Garage")
     peer_keys: int = size(300_000, "keys beside Cassandra and etcd")
-    warm_up_seconds: int = size(900, "load that warms up Cassandra's JVMs")
+    warm_up_seconds: int = size(600, "load that warms up Cassandra's JVMs")
     idle_seconds: int = size(300, "longest wait until Dunlin and Cassandra or etcd are idle")
 
 
