@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Measures Dunlin and its peers, and writes docs/BENCHMARKS.md and the README's figures.
 
-A default run takes about three hours on two cores. Each part's result is stored below
+A default run takes over two hours on two cores. Each part's result is stored below
 target/benchmarks/, so the same command resumes after a failure or Ctrl-C. The pages are written
 once all default parts have a result from the same binary. benches/README.md lists what to install.
 """

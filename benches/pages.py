@@ -20,11 +20,12 @@ REDIS_HEADLINES = {
 CASSANDRA_HEADLINES = {f"YCSB {it}": f"YCSB {it}" for it in "ABE"} | {
     it: it.lower() for it in ["Sustained overwrites", "Compare-and-set"]
 }
+ETCD_HEADLINES = {it: it.lower() for it in ["Put", "Linearizable read", "Compare-and-set"]}
 # Each peer's part, the column of its ratios, and the plot's names for some rows.
 HEADLINES = {
     "Cassandra": ("cassandra", 3, CASSANDRA_HEADLINES),
     "Cassandra, synced": ("cassandra-synced", 3, {}),
-    "etcd": ("etcd", 3, {it: it.lower() for it in ["Put", "Linearizable read", "Compare-and-set"]}),
+    "etcd": ("etcd", 3, ETCD_HEADLINES | {"YCSB E": "YCSB E"}),
     "Valkey": ("redis", 3, {"`SET` at `one`": "SET synced on one node"} | REDIS_HEADLINES),
     "Kvrocks": ("redis", 5, REDIS_HEADLINES),
     "Garage": (
@@ -113,7 +114,7 @@ def plot(ratios: Ratios) -> str:
                 (behind, start - 5, "end") if powers[shown] < 0 else (ahead, end + 5, "start")
             )
             box = f'x="{start:.1f}" y="{y - 12}" width="{end - start:.1f}" height="14"'
-            parts += [text(88, y, name, "start"), f"<rect {box}{fill}/>"]
+            parts += [text(96, y, name, "start"), f"<rect {box}{fill}/>"]
             parts.append(text(at, y, f"{shown}×", anchor))
             y += step
         y += step // 2
