@@ -138,8 +138,9 @@ impl Group {
             Some((own, then)) if self.is_begun && self.turn <= Turn::Owed => {
                 (own.mixed_with(mark).into(), then.min(*fresh))
             }
-            // The first page's cuts hold for the later ones, and keep the groups few.
-            Some(pass) if pass.0.node == mark.node => pass,
+            // The first page's cuts hold for the later ones, and keep the groups few. A later
+            // page corrects the watermark once the node has noticed a pause.
+            Some((own, then)) if own.node == mark.node => (own, then.min(fresh.or(then))),
             Some((own, then)) if self.after.is_some() => {
                 (own.mixed_with(mark).into(), then.min(*fresh))
             }
@@ -305,5 +306,24 @@ impl Holders {
             epoch: epoch.min(self.topology.epoch),
             cuts: self.nodes.iter().filter_map(oldest).collect(),
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn later_pages_can_only_lower_the_watermark() {
+        let (node, epoch, cuts) = (NodeId(1), Epoch(1), Vec::new());
+        let (mark, start) = (Arc::new(Mark { node, epoch, cuts }), Instant::now());
+        let at = |seconds| Some(start + Duration::from_secs(seconds));
+        for (later, expected) in [(at(2), at(2)), (at(9), at(5)), (None, at(5))] {
+            let mut group = Group::new(PartitionSet::default(), Origin::Start, start);
+            group.begin_page(&(mark.clone(), at(5)));
+            group.begin_page(&(mark.clone(), later));
+            group.end_pass();
+            assert_eq!(group.fresh, expected);
+        }
     }
 }
