@@ -403,6 +403,14 @@ impl Attempts {
         Step::Send { node, attempt }
     }
 
+    /// Withdraws an attempt that the client chose not to send. That says nothing about its node.
+    pub(crate) fn skip(&mut self, now: Tick, attempt: u32) {
+        self.unanswered.retain(|it| it.0 != attempt);
+        if self.current.take_if(|it| it.attempt == attempt).is_some() {
+            self.advance(now);
+        }
+    }
+
     /// Reports what happened to an attempt. Late and repeated reports do no harm.
     pub fn handle(&mut self, now: Tick, session: &mut Session, attempt: u32, event: Event) {
         let Some(at) = self

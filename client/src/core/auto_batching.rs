@@ -283,9 +283,11 @@ impl Core {
                 slot.note_failed_batch(status);
             }
             let (is_slow, is_open) = (now.since(began) > SLOW, open > items.len().div_ceil(4));
+            // Gets stay open if their values are large. Large writes never join a batch.
+            let is_unfit = is_open && !is_write;
             // Single operations would only add to an overload. But only they keep their slots while
             // their unanswered attempts still load the cluster.
-            let is_overload = failure.map_or(is_slow && !is_open, |it| it != Status::Timeout)
+            let is_overload = failure.map_or(is_slow && !is_unfit, |it| it != Status::Timeout)
                 && self.gates.is_queueing(class);
             if (is_slow || is_open) && !is_overload {
                 self.auto_batches

@@ -202,7 +202,7 @@ impl Core {
                     if (flights.sent.iter()).any(|it| attempts.node_of(it.0) == Some(node))
                         && self.gates.is_queueing(admission.class()) =>
                 {
-                    attempts.handle(now, &mut self.session(), attempt, Event::NotSent);
+                    attempts.skip(now, attempt);
                 }
                 Step::Send { node, attempt } => {
                     let is_hedge = !flights.sent.is_empty();

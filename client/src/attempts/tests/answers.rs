@@ -282,3 +282,13 @@ fn one_request_finds_out_whether_a_node_answers_again() {
     first.report(attempt, Event::Connected);
     assert_eq!(first.sent().0, A, "it lives");
 }
+
+#[test]
+fn a_skipped_attempt_does_not_make_its_node_silent() {
+    let mut run = Run::new(put());
+    let (node, attempt, _) = run.sent();
+    run.attempts.skip(run.now, attempt);
+    assert_eq!((node, run.sent().0, run.now), (A, B, Tick(0)));
+    assert_eq!(run.attempts.node_of(attempt), None);
+    assert!(!run.session.is_silent(A, run.now));
+}
