@@ -3,7 +3,7 @@
 
 Closed-loop gets and overwrites run on far more data than the cache holds, beside a fixed rate of
 puts with a TTL and of deletes. The last sixth of the run is compared with the second sixth.
-After each window, a small second cluster gets half a second of load. This control shows whether the
+After each window, a small second cluster gets one second of load. This control shows whether the
 machine's own speed has changed.
 
 Tombstones are kept for three hours, and collected once an hour. So the cluster first gets as many
@@ -37,7 +37,7 @@ CHURN = 100
 # A node collects tombstones only once its clock has been confirmed for this long.
 COLLECTION_DELAY_SECONDS = 140
 CONTROL_KEYS = 10_000
-CONTROL_LOAD = f"bench mixed --stored --keys {CONTROL_KEYS} --seconds 0.5"
+CONTROL_LOAD = f"bench mixed --stored --keys {CONTROL_KEYS} --seconds 1"
 # Each series' title, and the range allowed for its last sixth over its second sixth. Resources are
 # taken from the node that uses the most.
 SERIES = {
