@@ -34,13 +34,14 @@ mod network;
 mod random;
 mod search;
 mod site;
-pub mod timeline;
 mod trace;
 #[doc(hidden)]
 pub mod trial;
 mod world;
 
 pub use cluster::{Cluster, Error, Failure, Group, Net, Result};
+#[doc(inline)]
+pub use dunlin_timeline as timeline;
 pub use faults::{Fault, Faults, Kind, Noise};
 pub use history::History;
 pub use local::{Local, LocalError};

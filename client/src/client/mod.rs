@@ -142,7 +142,7 @@ impl Client {
     /// Fails like [`connect`](Self::connect).
     #[doc(hidden)]
     pub async fn connect_beside(options: Options, doors: Doors) -> Result<Self, ConnectError> {
-        Self::over(options, None, doors).await
+        Self::over(options, doors.endpoint.clone(), doors).await
     }
 
     /// Connects through an existing endpoint, for other kinds of sockets, such as those of a

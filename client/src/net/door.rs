@@ -16,7 +16,11 @@ const MAX_KNOCKS: usize = 8;
 /// The nodes that run in a client's process, which it reaches without QUIC. Clones lead to the same
 /// nodes.
 #[derive(Clone, Debug, Default)]
-pub struct Doors(Arc<Mutex<BTreeMap<NodeId, mpsc::Sender<Knock>>>>);
+pub struct Doors {
+    nodes: Arc<Mutex<BTreeMap<NodeId, mpsc::Sender<Knock>>>>,
+    /// The endpoint through which the client reaches all other nodes. By default it opens its own.
+    pub endpoint: Option<quinn::Endpoint>,
+}
 
 /// A node's side of one of the [`Doors`]. Once it is dropped, clients look for the node in the
 /// network.
@@ -65,7 +69,7 @@ impl Doors {
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<NodeId, mpsc::Sender<Knock>>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.nodes.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

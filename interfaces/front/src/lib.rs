@@ -11,6 +11,7 @@ mod access;
 mod audit;
 mod budget;
 mod deadline;
+mod gate;
 mod levels;
 #[cfg(feature = "listener")]
 mod link;
@@ -31,6 +32,7 @@ mod wire;
 pub use audit::AuditEntry;
 pub use budget::{Budget, Reserved};
 pub use deadline::Deadline;
+pub use gate::{Disruption, Gate};
 pub use levels::{Levels, is_serial_off};
 pub use refusal::{authorize, refusal};
 pub use settings::Settings;

@@ -30,6 +30,9 @@ async fn converse(session: &mut Session, mut closing: Boxed<'static, ()>) -> io:
     while !session.has_quit {
         let limits = session.limits();
         match parser.next(&mut session.socket.input, limits, &mut words) {
+            Ok(Parsed::Request) if session.gate.is_some() => {
+                boxed(session.pass_gate(&words)).await?
+            }
             Ok(Parsed::Request) => session.handle(&words).await?,
             Ok(Parsed::TooLarge) => session.refuse_size().await?,
             Err(why) => {

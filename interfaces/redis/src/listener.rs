@@ -106,6 +106,7 @@ fn handler(front: Front, service: Arc<Service>) -> Handler {
             certified,
             slot,
             outdated,
+            gate,
             ..
         } = connection;
         let socket = Socket::new(
@@ -121,10 +122,9 @@ fn handler(front: Front, service: Arc<Service>) -> Handler {
             slot,
             busy: None,
         };
-        let serving = serve(
-            Session::new(service.clone(), Box::new(host), socket),
-            outdated,
-        );
+        let mut session = Session::new(service.clone(), Box::new(host), socket);
+        session.gate = gate;
+        let serving = serve(session, outdated);
         boxed(async move {
             tokio::select! {
                 biased;

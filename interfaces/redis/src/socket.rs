@@ -45,7 +45,7 @@ pub(crate) struct Socket {
     delayed_since: Option<Instant>,
     pipeline_began: Instant,
     /// Whether the client has left, so that replies are discarded.
-    is_abandoned: bool,
+    pub(crate) is_abandoned: bool,
 }
 
 impl Socket {

@@ -30,4 +30,4 @@ pub use config::ScrubSettings;
 
 // For the server process.
 #[doc(hidden)]
-pub use self::shell::{Texts, disk_space, inspect, since_epoch};
+pub use self::shell::{Interceptor, Texts, disk_space, inspect, since_epoch};

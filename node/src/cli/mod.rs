@@ -78,7 +78,7 @@ fn parse(typed: &[OsString], defaults: &RawCommon) -> Result<Option<Command>, Fa
 /// Runs a command, and returns the exit code.
 fn run(command: Command) -> Result<u8, Failure> {
     let Command { common, task } = command;
-    if matches!(task, Task::Serve(_) | Task::Dev(_)) {
+    if matches!(task, Task::Serve(_) | Task::Dev(_) | Task::DevNode(_)) {
         spool::start().map_err(|e| Failure::local(format!("cannot start: {e}")))?;
     }
     let output = &mut Output::new(common.json);
@@ -86,6 +86,10 @@ fn run(command: Command) -> Result<u8, Failure> {
         Task::Shell(options) => return prompt::run(common, options),
         Task::Lock(task) => {
             return runtime()?.block_on(Box::pin(lock::run(&common, &task)) as Running<'_, u8>);
+        }
+        Task::Chaos(task) => {
+            let running = Box::pin(dev::chaos::run(&common, task, output));
+            return runtime()?.block_on(running as Running<'_, u8>);
         }
         Task::Request(request) => {
             let runtime = runtime()?;
@@ -95,7 +99,8 @@ fn run(command: Command) -> Result<u8, Failure> {
             sent
         }
         Task::Dev(dev) => runtime()?.block_on(Box::pin(dev::run(&dev, output)) as Running<'_>),
-        Task::Serve(serve) => serve::run(&serve, output),
+        Task::Serve(serve) => serve::run(&serve, output, &|daemon| daemon),
+        Task::DevNode(serve) => dev::chaos::node::run(&serve, output),
         Task::Certificate(certificate) => certificate::run(&certificate, output),
         Task::Verify(verify) => verify::run(&verify, output),
         Task::Completions(shell) => completions::run(shell, output),

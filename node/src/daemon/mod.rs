@@ -9,6 +9,7 @@ mod check;
 mod descriptors;
 mod error;
 mod front_ends;
+mod harness;
 mod joining;
 mod marker;
 mod metrics;
@@ -20,6 +21,7 @@ mod stat;
 mod traces;
 
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::Duration;
 
 use dunlin_client::{boxed, join_all};
@@ -30,6 +32,8 @@ use nodes::Nodes;
 
 pub use check::{Finding, Verdict, check};
 pub use error::{DaemonError, with_causes};
+#[doc(hidden)]
+pub use harness::Harness;
 pub use stat::ProcessStat;
 
 /// A server process that has not started yet.
@@ -38,6 +42,7 @@ pub struct Daemon {
     file: PathBuf,
     reloader: Reloader,
     dropped_log_lines: Option<fn() -> u64>,
+    harness: Option<Arc<dyn Harness>>,
 }
 
 /// Makes the nodes of a [`Daemon`] look at their certificates at once, and restarts failed ones.
@@ -62,6 +67,7 @@ impl Daemon {
             file,
             reloader: Reloader(watch::Sender::new(())),
             dropped_log_lines: None,
+            harness: None,
         }
     }
 
@@ -69,6 +75,14 @@ impl Daemon {
     #[must_use]
     pub fn with_dropped_log_lines(mut self, count: fn() -> u64) -> Self {
         self.dropped_log_lines = Some(count);
+        self
+    }
+
+    /// Runs the nodes in a chaos test.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_harness(mut self, harness: Arc<dyn Harness>) -> Self {
+        self.harness = Some(harness);
         self
     }
 
@@ -96,12 +110,21 @@ impl Daemon {
             .collect();
         let traces = traces::Exporter::start(&mut configs)?;
         let spans = traces.as_ref().map(traces::Exporter::queue);
-        let mut nodes = Nodes::start(configs, &self.file, &self.reloader, spans);
+        let mut nodes = Nodes::start(
+            configs,
+            &self.file,
+            &self.reloader,
+            spans,
+            self.harness.clone(),
+        );
         let Some(running) = nodes.first().await else {
             return nodes.ended().await.map(|()| None);
         };
         let metrics = metrics::Reader::new(running.clone(), self.dropped_log_lines);
-        let doors = nodes.doors.clone();
+        let mut doors = nodes.doors.clone();
+        if let Some(harness) = &self.harness {
+            harness.connect(&mut doors).map_err(DaemonError::local)?;
+        }
         Ok(Some(Serving {
             listeners: front_ends::start(&listeners, &running, &all, doors, metrics)?,
             nodes,

@@ -2,6 +2,7 @@
 
 use std::fs;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::Duration;
 
 use dunlin_client::Door;
@@ -11,7 +12,7 @@ use tokio::time::sleep;
 
 use super::nodes::{Node, Running};
 use super::traces::SpanQueue;
-use super::{DaemonError, Reloader, cache, joining, marker, renewal};
+use super::{DaemonError, Harness, Reloader, cache, joining, marker, renewal};
 use crate::config::Config;
 use crate::{Environment, Server, follow_certificates};
 
@@ -38,6 +39,7 @@ pub(super) struct Orders {
     pub(super) reloader: Reloader,
     /// Where the HTTP interface reaches the node.
     pub(super) door: Door,
+    pub(super) harness: Option<Arc<dyn Harness>>,
 }
 
 /// Runs a node until it is told to stop, or stops for a reason of its own.
@@ -66,6 +68,7 @@ async fn serve(mut config: Config, orders: Orders) -> Result<(), DaemonError> {
         mut stopping,
         reloader,
         door,
+        harness,
     } = orders;
     let (mut reading, mut renewing) = (reloader.0.subscribe(), reloader.0.subscribe());
     let outdated = marker::check_empty(&config)?;
@@ -76,9 +79,17 @@ async fn serve(mut config: Config, orders: Orders) -> Result<(), DaemonError> {
             (network.keep_alive + network.connect_attempt * 2).min(MAX_BOOTSTRAP_DELAY);
     }
     // The socket needs the runtime, so the server is opened inside it.
-    let environment = Environment::of_machine(&config)?;
+    let mut environment = Environment::of_machine(&config)?;
+    if let Some(harness) = &harness {
+        environment = harness
+            .surround(&mut config, environment)
+            .map_err(DaemonError::local)?;
+    }
     let expiry = environment.tls.expiry();
     let server = Server::open(&config, environment)?;
+    if let Some(harness) = &harness {
+        harness.attach(&server);
+    }
     if let Some(origin) = server.probe().origin() {
         marker::check_origin(&config, origin)?;
     }

@@ -14,7 +14,7 @@ use tokio::time::{Instant, MissedTickBehavior, interval_at};
 
 use super::node::{self, Orders};
 use super::traces::{SpanCounts, SpanQueue};
-use super::{DaemonError, Reloader};
+use super::{DaemonError, Harness, Reloader};
 use crate::config::Config;
 use crate::{Liveness, Meter};
 
@@ -45,6 +45,7 @@ pub(super) struct Nodes {
     reloader: Reloader,
     reloads: watch::Receiver<()>,
     spans: Option<SpanQueue>,
+    harness: Option<Arc<dyn Harness>>,
 }
 
 /// A node that runs.
@@ -72,6 +73,7 @@ impl Nodes {
         file: &Path,
         reloader: &Reloader,
         spans: Option<SpanQueue>,
+        harness: Option<Arc<dyn Harness>>,
     ) -> Self {
         let (opened, hear_opened) = mpsc::unbounded_channel();
         let mut nodes = Self {
@@ -87,6 +89,7 @@ impl Nodes {
             reloader: reloader.clone(),
             reloads: reloader.0.subscribe(),
             spans,
+            harness,
         };
         for config in configs {
             nodes.spawn(config, opened.clone());
@@ -102,6 +105,7 @@ impl Nodes {
             opened,
             stopping: self.stop.subscribe(),
             reloader: self.reloader.clone(),
+            harness: self.harness.clone(),
             door: self.doors.add(config.id),
         };
         let run = move || (config.clone(), node::run(config, orders));

@@ -2,6 +2,7 @@
 
 use crate::engine::Engine;
 use crate::error::{FileError, WriteError};
+use crate::sync::atomic::Ordering;
 
 impl Engine {
     /// Whether a write or a sync failed. The engine then takes no more writes, and what is not
@@ -24,6 +25,13 @@ impl Engine {
     /// Whether the disk was full when the engine last allocated space. Cheap.
     pub fn is_disk_full(&self) -> bool {
         self.backpressure.is_disk_full()
+    }
+
+    /// Makes the engine act as on a full disk, for chaos tests. A [`Disk`](crate::Disk) that
+    /// refuses space would have no effect until the preallocated log is used up.
+    #[doc(hidden)]
+    pub fn feign_full_disk(&self, is_full: bool) {
+        (self.backpressure.feigns_full_disk).store(is_full, Ordering::Relaxed);
     }
 
     /// Returns [`WriteError::Poisoned`] if an earlier failure has poisoned the engine.

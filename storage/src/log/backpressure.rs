@@ -34,6 +34,7 @@ pub(crate) struct Backpressure {
     is_poisoned: AtomicBool,
     first_failure: OnceLock<String>,
     is_disk_full: AtomicBool,
+    pub(crate) feigns_full_disk: AtomicBool,
     level0_tables: AtomicUsize,
     has_too_much_garbage: AtomicBool,
     /// What memtables may take after idling, until the writer thread has allocated more space.
@@ -77,6 +78,7 @@ impl Backpressure {
             is_poisoned: AtomicBool::new(false),
             first_failure: OnceLock::new(),
             is_disk_full: AtomicBool::new(false),
+            feigns_full_disk: AtomicBool::new(false),
             level0_tables: AtomicUsize::new(0),
             has_too_much_garbage: AtomicBool::new(false),
             rested_limit: AtomicU64::new(u64::MAX),
@@ -224,7 +226,7 @@ impl Backpressure {
     }
 
     pub(crate) fn is_disk_full(&self) -> bool {
-        self.is_disk_full.load(Ordering::Relaxed)
+        self.is_disk_full.load(Ordering::Relaxed) || self.feigns_full_disk.load(Ordering::Relaxed)
     }
 
     pub(crate) fn set_level0_tables(&self, tables: usize) {

@@ -2,6 +2,7 @@
 //! folders of a crate import, what the pure crates must not contain, and how files are kept. A rule
 //! that no test checks is soon broken.
 
+mod chaos;
 mod crates;
 mod floors;
 mod purity;

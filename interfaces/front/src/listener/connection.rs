@@ -1,5 +1,6 @@
 //! `Connection`: a client that has a slot, and has completed the TLS handshake.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use dunlin_client::boxed;
@@ -12,6 +13,7 @@ use super::connection_limits::Slot;
 use super::tls::Tls;
 use crate::Boxed;
 use crate::access::Certified;
+use crate::gate::Gate;
 use crate::wire::{Tap, Wire};
 
 /// A socket, with or without TLS.
@@ -30,6 +32,8 @@ pub struct Connection {
     /// Completes when the connection should take no more requests: the listener stops, its
     /// certificates were replaced, or the client's has expired.
     pub outdated: Boxed<'static, ()>,
+    /// Only a chaos test has one.
+    pub gate: Option<Arc<dyn Gate>>,
     pub(crate) tap: Tap,
 }
 
@@ -54,6 +58,7 @@ impl Connection {
                 certified: None,
                 slot,
                 outdated: stopped,
+                gate: None,
                 tap,
             });
         };
@@ -83,6 +88,7 @@ impl Connection {
             certified,
             slot,
             outdated,
+            gate: None,
             tap,
         })
     }

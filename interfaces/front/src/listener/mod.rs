@@ -7,7 +7,7 @@ mod tls;
 
 use std::io;
 use std::net::{SocketAddr, TcpListener};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
@@ -36,6 +36,11 @@ const LEAST_BACKLOG: usize = 1_024;
 
 /// Speaks a protocol on a connection, until it ends.
 pub type Handler = Arc<dyn Fn(Connection) -> Boxed<'static, ()> + Send + Sync>;
+
+/// Wraps the handler of a protocol, which it gets with its name.
+type Wrapper = Box<dyn Fn(&'static str, Handler) -> Handler + Send + Sync>;
+
+static WRAPPER: OnceLock<Wrapper> = OnceLock::new();
 
 /// What all connections of a listener share.
 #[derive(Clone, Debug)]
@@ -103,7 +108,11 @@ impl Listener {
         };
         let handler = {
             let _context = runtime.enter();
-            build(front.clone())
+            let handler = build(front.clone());
+            match WRAPPER.get() {
+                Some(wrap) => wrap(protocol.name, handler),
+                None => handler,
+            }
         };
         let told = stopping.clone();
         let acceptor = Arc::new(Acceptor {
@@ -138,6 +147,14 @@ impl Listener {
             ended,
             thread: Some(thread),
         })
+    }
+
+    /// Wraps the handlers of all listeners that this process will start, for a chaos test.
+    ///
+    /// # Panics
+    /// If called twice.
+    pub fn wrap_handlers(wrap: Wrapper) {
+        assert!(WRAPPER.set(wrap).is_ok(), "handlers are wrapped once");
     }
 
     /// Returns the address on which the server listens.

@@ -1,5 +1,6 @@
 //! One connection: its requests, and its end.
 
+use std::convert::Infallible;
 use std::net::IpAddr;
 use std::pin::pin;
 use std::sync::Arc;
@@ -10,6 +11,7 @@ use axum::http::header::{CONNECTION, CONTENT_LENGTH};
 use axum::http::{HeaderMap, HeaderName, HeaderValue, Request, StatusCode, Version};
 use axum::response::Response;
 use dunlin_client::{TraceParent, boxed, in_trace};
+use http_body_util::BodyExt;
 use hyper::body::{Body, Incoming};
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo};
@@ -19,6 +21,7 @@ use tokio::time::{Instant, sleep, sleep_until};
 
 use super::body::{Download, Framing, Upload};
 use crate::Boxed;
+use crate::gate::Disruption;
 use crate::listener::{Connection, Handler};
 use crate::pulse::{Closing, Endless};
 use crate::settings::Settings;
@@ -106,6 +109,21 @@ fn frame(
     Framing::Marked(tap)
 }
 
+/// Lets a request finish, if it runs at all, and ends its connection without a response.
+async fn withhold(
+    running: Option<Boxed<'static, Response>>,
+    end: Boxed<'static, Infallible>,
+) -> Response {
+    if let Some(running) = running {
+        let mut response = running.await;
+        // S3 finishes long copies and completions while it sends the body.
+        if response.extensions().get::<Endless>().is_none() {
+            while let Some(Ok(_)) = response.body_mut().frame().await {}
+        }
+    }
+    match end.await {}
+}
+
 /// Answers the requests of a connection until either side closes it, or the client stalls.
 async fn talk(connection: Connection, respond: &Respond, settings: &Settings) {
     let Connection {
@@ -114,6 +132,7 @@ async fn talk(connection: Connection, respond: &Respond, settings: &Settings) {
         certified,
         slot,
         mut outdated,
+        gate,
     } = connection;
     let slot = Arc::new(slot);
     let pulse = &slot.pulse;
@@ -135,7 +154,16 @@ async fn talk(connection: Connection, respond: &Respond, settings: &Settings) {
         let parent = settings
             .carries_traces
             .then(|| parent_of(request.headers()));
-        let mut answering = respond(Upload::of(request, busy.clone()), slot.remote);
+        let disruption = gate.as_ref().and_then(|gate| {
+            let (method, path) = (request.method(), request.uri().path());
+            let len = request.body().size_hint().exact();
+            gate.judge(method.as_str(), path.as_bytes(), !method.is_safe(), len)
+        });
+        let run = || respond(Upload::of(request, busy.clone()), slot.remote);
+        let mut answering = match disruption {
+            None => run(),
+            Some(Disruption { runs, end }) => boxed(withhold(runs.then(run), end)),
+        };
         if let Some(parent) = parent {
             answering = boxed(in_trace(parent, answering));
         }
@@ -151,7 +179,7 @@ async fn talk(connection: Connection, respond: &Respond, settings: &Settings) {
             }
             let framing = frame(&mut response, version, tap, keep_alive);
             let response = response.map(|body| Download::new(body, busy, framing));
-            Ok::<_, std::convert::Infallible>(response)
+            Ok::<_, Infallible>(response)
         }
     });
     let mut http = auto::Builder::new(TokioExecutor::new());

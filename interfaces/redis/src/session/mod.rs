@@ -6,6 +6,7 @@
 
 mod access;
 mod control;
+mod gate;
 mod info;
 mod local;
 mod scripting;
@@ -20,6 +21,7 @@ use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
 use dunlin_client::{Consistency, Topology, boxed};
+use dunlin_front::Gate;
 use dunlin_protocol::{Key, Rights};
 
 pub use self::service::Service;
@@ -45,6 +47,7 @@ pub(crate) struct Session {
     pub(crate) host: Box<dyn Host>,
     pub(crate) socket: Socket,
     pub(crate) has_quit: bool,
+    pub(crate) gate: Option<Arc<dyn Gate>>,
     id: i64,
     chosen: Choices,
     /// The rights as of the start of the wave.
@@ -101,6 +104,7 @@ impl Session {
             host,
             socket,
             has_quit: false,
+            gate: None,
             target: None,
             basis: None,
             wave: Wave::default(),

@@ -134,9 +134,9 @@ impl fmt::Display for RoundTrips {
 }
 
 impl Loss {
-    /// Returns whether a packet is lost for which this random number was generated.
-    pub(crate) fn hits(self, random: u64) -> bool {
-        random % 1_000_000 < u64::from(self.millionths)
+    /// Returns the share of lost packets, from 0 to 1.
+    pub(crate) fn share(self) -> f64 {
+        f64::from(self.millionths) / 1e6
     }
 }
 

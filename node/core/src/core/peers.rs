@@ -19,6 +19,8 @@ const SLACK: Duration = Duration::from_millis(100);
 const REPLY_COUNTS: Duration = Duration::from_secs(2);
 /// How long a notice counts. Its sender repeats it every second.
 const NOTICE_COUNTS: Duration = Duration::from_secs(3);
+/// The least wait for a replica that lags on purpose, so that a busy machine hides no stale read.
+const STALE_HEDGE: Duration = Duration::from_millis(250);
 
 /// The other nodes as this one sees them.
 #[derive(Debug)]
@@ -44,6 +46,9 @@ pub(crate) struct Peers {
     resting: BTreeSet<NodeId>,
     /// Nodes that are catching up. This one may be among them.
     behind: BTreeSet<NodeId>,
+    /// Nodes whose replicas lag on purpose, in a chaos test. They get the reads below a quorum, and
+    /// are no proposers, because a proposer's own replica cannot lag.
+    pub(crate) stale: Vec<NodeId>,
     /// How much keyspaces with a quota hold, in the partitions that each node counts.
     sizes: BTreeMap<NodeId, Vec<(KeyspaceId, Size)>>,
     /// Their sums.
@@ -68,6 +73,7 @@ impl Peers {
             suspected: BTreeSet::new(),
             resting: BTreeSet::new(),
             behind: BTreeSet::new(),
+            stale: Vec::new(),
             sizes: BTreeMap::new(),
             total_sizes: BTreeMap::new(),
             notices: BTreeMap::new(),
@@ -235,7 +241,8 @@ impl Peers {
     /// Whether a node can decide operations, as far as is known.
     pub(crate) fn is_responsive(&self, node: NodeId) -> bool {
         let is_away = self.suspected.contains(&node) || self.resting.contains(&node);
-        self.is_alive(node) && !is_away && !self.avoidance.is_bad_proposer(node)
+        let is_slow = self.avoidance.is_bad_proposer(node) || self.stale.contains(&node);
+        self.is_alive(node) && !is_away && !is_slow
     }
 
     /// Adds a measured round trip.
@@ -297,6 +304,10 @@ impl Peers {
             order.sort_by_key(|r| self.is_behind(list.nodes[*r]));
             list.quorums.arrange(&mut order);
         }
+        if !self.stale.is_empty() && !is_quorum {
+            order.sort_by_key(|r| !self.stale.contains(&list.nodes[*r]));
+            list.quorums.arrange(&mut order);
+        }
         order
     }
 
@@ -316,7 +327,11 @@ impl Peers {
 
     /// How long a read waits for the replicas that it asks first, before it asks more.
     pub(crate) fn speculate_after(&self, list: &PreferenceList, first: &[usize]) -> Duration {
-        self.hedge_after(list, first.iter().map(|r| list.nodes[*r]))
+        let usual = self.hedge_after(list, first.iter().map(|r| list.nodes[*r]));
+        match first {
+            [only] if self.stale.contains(&list.nodes[*only]) => usual.max(STALE_HEDGE),
+            _ => usual,
+        }
     }
 
     /// The usual round trips to a quorum of the living replicas, and to the farthest of them.

@@ -23,4 +23,8 @@ pub use server::{
     prepare_member,
 };
 pub use wall_clock::{since_epoch, system_time, time_suspended};
-pub use {certificate_files::Texts, disk_use::disk_space, server::inspect};
+pub use {
+    certificate_files::Texts,
+    disk_use::disk_space,
+    server::{Interceptor, inspect},
+};

@@ -4,6 +4,7 @@
 //! |---|---|
 //! | `dev.toml` | the options with which the cluster was created |
 //! | `context.toml` | the context for clients |
+//! | `.dunlin-chaos/` | with `--chaos`, the URL of the fault API and the counters of faults |
 //! | `ca.pem`, `ca-key.pem` | the cluster's certificate authority |
 //! | `client.pem`, `client-key.pem` | the certificate of clients |
 //! | `n1/config.toml`, `cert.pem`, `key.pem` | a node's configuration and certificate |
@@ -430,6 +431,7 @@ mod tests {
             traces: None,
             redis_split: false,
             is_exposed: false,
+            has_chaos: false,
         }
     }
 

@@ -1,6 +1,7 @@
 //! `dunlin dev`: runs a cluster on this machine, with a process for each node.
 
 mod certificates;
+pub(super) mod chaos;
 mod front_ends;
 mod joined;
 mod layout;
@@ -17,7 +18,7 @@ use std::time::Duration;
 use dunlin_client::{Client, ClusterStatus, Context, Health, Pointer};
 use dunlin_node::config::host_of;
 use dunlin_protocol::{Change, MemberChange, NodeId, Status};
-use serde_json::{Value, json};
+use serde_json::{Map, Value, json};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::signal::unix::{Signal, SignalKind, signal};
@@ -45,6 +46,10 @@ pub(crate) async fn run(dev: &Dev, output: &mut Output) -> Result<(), Failure> {
     strangers::check(folder.path())?;
     let _lock = Lock::take(folder.path())?;
     let layout = Layout::prepare(dev, folder.path(), ports::probe)?;
+    let api = dev
+        .has_chaos
+        .then(|| chaos::Api::open(&layout))
+        .transpose()?;
     if dev.is_exposed {
         say(
             "warning: --open-to-everybody: HTTP, S3 and Redis listen on all addresses, without \
@@ -54,26 +59,28 @@ pub(crate) async fn run(dev: &Dev, output: &mut Output) -> Result<(), Failure> {
     let mut processes = Processes::start(&layout, dev)?;
     let served = tokio::select! {
         biased;
-        () = signals.stop() => Ok(()),
-        served = serve(&layout, &mut processes, output) => served,
+        _ = signals.stop() => Ok(()),
+        served = serve(dev, &layout, &mut processes, api, output) => served,
     };
     // A second signal kills the nodes without waiting for an orderly end.
     tokio::select! {
         biased;
         () = processes.stop() => {}
-        () = signals.stop() => processes.kill().await,
+        _ = signals.stop() => processes.kill().await,
     }
     served
 }
 
 /// Runs until a signal arrives. Returns earlier only if the cluster cannot start.
 async fn serve(
+    dev: &Dev,
     layout: &Layout,
     processes: &mut Processes,
+    api: Option<chaos::Api>,
     output: &mut Output,
 ) -> Result<(), Failure> {
     if !output.is_json() {
-        let rows = layout.nodes.iter().zip(processes.ids()).map(|(node, pid)| {
+        let rows = layout.nodes.iter().map(|node| {
             let http = node.http.map(|http| http.to_string());
             [
                 format!("n{}", node.id),
@@ -81,7 +88,7 @@ async fn serve(
                 or_dash(&http.unwrap_or_default()),
                 or_dash(&node.region),
                 or_dash(&node.zone),
-                pid.to_string(),
+                processes.id(node.id).unwrap_or_default().to_string(),
                 node.folder.display().to_string(),
             ]
         });
@@ -91,12 +98,7 @@ async fn serve(
             &rows,
         )?;
     }
-    let client = tokio::select! {
-        biased;
-        failure = processes.first_exit() => return Err(failure),
-        ready = ready(layout) => ready?,
-    };
-    client.close().await;
+    await_start(layout, processes).await?;
     // Only a cluster that is ready becomes the default.
     let pointer = Pointer::set(&layout.context);
     if let Err(error) = &pointer {
@@ -116,17 +118,12 @@ async fn serve(
     if output.is_json() {
         let mut object = done("ready");
         object.insert("console".to_owned(), console.into());
-        layout.front_ends.describe(&mut object);
-        object.insert(
-            "context".to_owned(),
-            layout.context.display().to_string().into(),
-        );
-        let nodes = layout.nodes.iter().zip(processes.ids()).map(|(node, pid)| {
-            json!({"node": node.id, "address": node.address, "http": node.http.map(|http| http.to_string()), "region": node.region, "zone": node.zone, "pid": pid,
-                   "s3": layout.front_ends.s3(node.id), "redis": layout.front_ends.redis(node.id),
-                   "folder": node.folder.display().to_string()})
-        });
-        object.insert("nodes".to_owned(), Value::from_iter(nodes));
+        object.extend(describe(layout, processes));
+        if let Value::Array(nodes) = &mut object["nodes"] {
+            // The others have left the cluster.
+            nodes.retain(|node| !node["pid"].is_null());
+        }
+        object.insert("chaos".to_owned(), api.as_ref().map(chaos::Api::url).into());
         output.object(object)?;
     } else {
         let mut http = layout.nodes.iter().filter_map(|node| node.http);
@@ -142,16 +139,53 @@ async fn serve(
         if let Some(console) = console {
             output.line(format!("console: {console}"))?;
         }
+        if let Some(api) = &api {
+            output.line(format!(
+                "chaos: {}/faults, or `dunlin chaos --help`",
+                api.url()
+            ))?;
+        }
         output.line("ready")?;
     }
-    processes.watch().await;
+    match api {
+        Some(api) => chaos::supervise(layout, processes, api, dev.data.is_some()).await,
+        None => processes.watch().await,
+    }
     Ok(())
 }
 
-/// Waits until every member accepts requests and reaches all others, and a quorum write succeeds.
-/// The HTTP interfaces are ready then, too.
-async fn ready(layout: &Layout) -> Result<Client, Failure> {
-    let deadline = Instant::now() + READY_TIME;
+/// Returns what clients need, for JSON. A node that does not run has no `pid`.
+fn describe(layout: &Layout, processes: &Processes) -> Map<String, Value> {
+    let mut object = Map::new();
+    layout.front_ends.describe(&mut object);
+    object.insert(
+        "context".to_owned(),
+        layout.context.display().to_string().into(),
+    );
+    let nodes = layout.nodes.iter().map(|node| {
+        json!({
+            "node": node.id, "address": node.address, "http": node.http,
+            "region": node.region, "zone": node.zone, "pid": processes.id(node.id),
+            "s3": layout.front_ends.s3(node.id), "redis": layout.front_ends.redis(node.id),
+            "folder": node.folder.display().to_string(),
+        })
+    });
+    object.insert("nodes".to_owned(), Value::from_iter(nodes));
+    object
+}
+
+/// Waits until the cluster is ready. Fails as soon as a node ends.
+async fn await_start(layout: &Layout, processes: &mut Processes) -> Result<(), Failure> {
+    let client = tokio::select! {
+        biased;
+        failure = processes.first_exit() => return Err(failure),
+        ready = ready(layout) => ready?,
+    };
+    client.close().await;
+    Ok(())
+}
+
+async fn connect(layout: &Layout, deadline: Instant) -> Result<Client, Failure> {
     let context = Context::load(&layout.context)?;
     let common = Common {
         keyspace: "default".to_owned(),
@@ -167,13 +201,20 @@ async fn ready(layout: &Layout) -> Result<Client, Failure> {
         client: None,
     };
     let options = options(&common, context);
-    let client = loop {
+    loop {
         match Client::connect(options.clone()).await {
-            Ok(client) => break client,
+            Ok(client) => return Ok(client),
             Err(error) if Instant::now() >= deadline => return Err(error.into()),
             Err(_) => sleep(PAUSE).await,
         }
-    };
+    }
+}
+
+/// Waits until every member accepts requests and reaches all others, and a quorum write succeeds.
+/// The HTTP interfaces are ready then, too.
+async fn ready(layout: &Layout) -> Result<Client, Failure> {
+    let deadline = Instant::now() + READY_TIME;
+    let client = connect(layout, deadline).await?;
     update_addresses(layout, &client, deadline).await?;
     for node in &layout.nodes {
         let id = NodeId(node.id);
@@ -273,7 +314,8 @@ async fn serves_http(address: SocketAddr) -> std::io::Result<bool> {
     stream.write_all(request.as_bytes()).await?;
     let mut answer = Vec::new();
     stream.take(1 << 10).read_to_end(&mut answer).await?;
-    Ok(answer.starts_with(b"HTTP/1.1 200 "))
+    // A port with TLS tells only that it listens.
+    Ok(answer.starts_with(b"HTTP/1.1 200 ") || answer.starts_with(b"HTTP/1.1 400 "))
 }
 
 /// The folder of the cluster: one that the user named, or a temporary one that is deleted at the
@@ -323,12 +365,13 @@ impl Signals {
         })
     }
 
-    async fn stop(&mut self) {
+    /// Waits for a signal, and returns it.
+    async fn stop(&mut self) -> SignalKind {
         tokio::select! {
             biased;
-            _ = self.terminate.recv() => {}
-            _ = self.interrupt.recv() => {}
-            _ = self.hangup.recv() => {}
+            _ = self.terminate.recv() => SignalKind::terminate(),
+            _ = self.interrupt.recv() => SignalKind::interrupt(),
+            _ = self.hangup.recv() => SignalKind::hangup(),
         }
     }
 }

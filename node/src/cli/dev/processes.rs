@@ -1,7 +1,10 @@
 //! `Processes`: the node processes of a dev cluster.
 
+use std::collections::BTreeMap;
 use std::fs::OpenOptions;
-use std::io::{Read, Seek, SeekFrom};
+use std::io::{Read, Seek, SeekFrom, Write};
+use std::os::fd::OwnedFd;
+use std::os::unix::net::UnixStream;
 use std::path::PathBuf;
 use std::process::{ExitStatus, Stdio};
 use std::time::Duration;
@@ -29,13 +32,18 @@ const TAIL_BYTES: u64 = 1_500;
 #[derive(Debug)]
 pub(super) struct Processes {
     running: JoinSet<Ended>,
-    ids: Vec<u32>,
-    kills: Vec<tokio::sync::oneshot::Sender<()>>,
+    /// The process id of each running node.
+    ids: BTreeMap<u64, u32>,
+    program: PathBuf,
+    dev: Dev,
+    founders: u64,
+    /// With `--chaos`, the control socket of each node, until the supervisor takes it.
+    pub(super) controls: BTreeMap<u64, UnixStream>,
 }
 
 #[derive(Debug)]
-struct Ended {
-    node: u64,
+pub(super) struct Ended {
+    pub(super) node: u64,
     pid: u32,
     status: std::io::Result<ExitStatus>,
     log: PathBuf,
@@ -47,47 +55,80 @@ struct Ended {
 
 impl Processes {
     pub(super) fn start(layout: &Layout, dev: &Dev) -> Result<Self, Failure> {
-        let program = std::env::current_exe()
-            .map_err(|e| Failure::local(format!("cannot find this binary: {e}")))?;
         let mut processes = Self {
             running: JoinSet::new(),
-            ids: Vec::new(),
-            kills: Vec::new(),
+            ids: BTreeMap::new(),
+            program: std::env::current_exe()
+                .map_err(|e| Failure::local(format!("cannot find this binary: {e}")))?,
+            dev: dev.clone(),
+            founders: layout.founders as u64,
+            controls: BTreeMap::new(),
         };
-        for (at, node) in layout.nodes.iter().enumerate() {
-            // This is in no file, so that it ends with the run.
-            let exposure = (dev.is_exposed && at < layout.founders).then_some("--expose");
-            let (child, log_start) = spawn(&program, node, dev.log_format, exposure)?;
-            // The id is available because nobody has waited for the process yet.
-            let pid = child.id().unwrap_or_default();
-            processes.ids.push(pid);
-            let (kill, killed) = tokio::sync::oneshot::channel();
-            processes.kills.push(kill);
-            let restart = format!(
-                "dunlin serve --config {} --pid-file {}{}",
-                node.config.display(),
-                node.pid.display(),
-                exposure.map(|it| format!(" {it}")).unwrap_or_default()
-            );
-            let (node, log, pid_file) = (node.id, node.log.clone(), node.pid.clone());
-            processes.running.spawn(boxed(async move {
-                let status = wait(child, killed).await;
-                Ended {
-                    node,
-                    pid,
-                    status,
-                    log,
-                    log_start,
-                    pid_file,
-                    restart,
-                }
-            }));
+        for node in &layout.nodes {
+            let rules = dev.has_chaos.then(|| super::chaos::first_rules(node.id));
+            processes.launch(node, rules.as_deref())?;
         }
         Ok(processes)
     }
 
-    pub(super) fn ids(&self) -> impl Iterator<Item = u32> + '_ {
-        self.ids.iter().copied()
+    /// Starts a node. With `rules`, it can fail on purpose, and begins with these.
+    pub(super) fn launch(&mut self, node: &Node, rules: Option<&str>) -> Result<(), Failure> {
+        let mut control = None;
+        if let Some(rules) = rules {
+            let (mut ours, theirs) = UnixStream::pair()?;
+            ours.set_nonblocking(true)?;
+            ours.write_all(rules.as_bytes())?;
+            self.controls.insert(node.id, ours);
+            control = Some(theirs.into());
+        }
+        // This is in no file, so that it ends with the run.
+        let exposure = (self.dev.is_exposed && node.id <= self.founders).then_some("--expose");
+        let (mut child, log_start) =
+            spawn(&self.program, node, self.dev.log_format, exposure, control)?;
+        // The id is available because nobody has waited for the process yet.
+        let pid = child.id().unwrap_or_default();
+        self.ids.insert(node.id, pid);
+        let restart = match rules {
+            Some(_) => "dunlin chaos heal".to_owned(),
+            None => format!(
+                "dunlin serve --config {} --pid-file {}{}",
+                node.config.display(),
+                node.pid.display(),
+                exposure.map(|it| format!(" {it}")).unwrap_or_default()
+            ),
+        };
+        let (node, log, pid_file) = (node.id, node.log.clone(), node.pid.clone());
+        self.running.spawn(boxed(async move {
+            // `Child::wait` would close stdin, which stops the node.
+            let _stdin = child.stdin.take();
+            Ended {
+                node,
+                pid,
+                status: child.wait().await,
+                log,
+                log_start,
+                pid_file,
+                restart,
+            }
+        }));
+        Ok(())
+    }
+
+    /// Returns the process id of a running node.
+    pub(super) fn id(&self, node: u64) -> Option<u32> {
+        self.ids.get(&node).copied()
+    }
+
+    /// Sends a signal to a node, and returns its process if it runs.
+    pub(super) fn signal(&self, node: u64, signal: Signal) -> Option<Pid> {
+        let pid = Pid::from_raw(self.id(node)?.try_into().ok()?)?;
+        kill_process(pid, signal).ok().map(|()| pid)
+    }
+
+    fn signal_all(&self, signal: Signal) {
+        for node in self.ids.keys() {
+            self.signal(*node, signal);
+        }
     }
 
     /// Waits until a member ends, and returns the reason from its log.
@@ -104,28 +145,15 @@ impl Processes {
     /// Prints a message for each node that ends. Never returns.
     pub(super) async fn watch(&mut self) {
         while let Some(ended) = self.next().await {
-            let Ended {
-                node, log, restart, ..
-            } = &ended;
-            if ended.has_left() {
-                say(&format!("node n{node} has left the cluster"));
-                continue;
-            }
-            say(&format!(
-                "node n{node} has ended ({}); its log is {}",
-                describe_exit(&ended.status),
-                log.display()
-            ));
-            say(&format!("start it again with: {restart}"));
+            ended.tell();
         }
         std::future::pending().await
     }
 
     /// Stops all nodes in order, and kills those that take too long.
     pub(super) async fn stop(&mut self) {
-        for pid in self.ids() {
-            terminate(pid);
-        }
+        self.signal_all(Signal::TERM);
+        self.signal_all(Signal::CONT);
         if tokio::time::timeout(GRACE, async { while self.next().await.is_some() {} })
             .await
             .is_err()
@@ -141,19 +169,17 @@ impl Processes {
 
     /// Kills all nodes. No acknowledged write is lost.
     pub(super) async fn kill(&mut self) {
-        for kill in self.kills.drain(..) {
-            // Without a receiver, the node has ended already.
-            let _ = kill.send(());
-        }
+        self.signal_all(Signal::KILL);
         while self.next().await.is_some() {}
     }
 
-    async fn next(&mut self) -> Option<Ended> {
+    /// Waits until a node ends. Returns `None` if none runs. This is cancel-safe.
+    pub(super) async fn next(&mut self) -> Option<Ended> {
         let ended = match self.running.join_next().await? {
             Ok(ended) => ended,
             Err(join) => std::panic::resume_unwind(join.into_panic()),
         };
-        self.ids.retain(|pid| *pid != ended.pid);
+        self.ids.remove(&ended.node);
         // A node that was killed leaves its pid file. A node that was restarted by hand has written
         // its own id, and keeps the file.
         if std::fs::read_to_string(&ended.pid_file)
@@ -167,9 +193,21 @@ impl Processes {
 }
 
 impl Ended {
+    /// Prints that the node has ended, and how to start it again.
+    pub(super) fn tell(&self) {
+        let (node, log, exit) = (self.node, self.log.display(), describe_exit(&self.status));
+        if self.has_left() {
+            return say(&format!("node n{node} has left the cluster"));
+        }
+        say(&format!(
+            "node n{node} has ended ({exit}); its log is {log}"
+        ));
+        say(&format!("start it again with: {}", self.restart));
+    }
+
     /// Whether the process has ended because its last node is no member any more. Another node of
     /// it may have left before a crash.
-    fn has_left(&self) -> bool {
+    pub(super) fn has_left(&self) -> bool {
         let tail = tail(&self.log, self.log_start);
         let left = format!("({})", Status::LeftCluster.code());
         let is_in_order = self.status.as_ref().is_ok_and(ExitStatus::success);
@@ -199,6 +237,7 @@ fn spawn(
     node: &Node,
     format: LogFormat,
     exposure: Option<&str>,
+    control: Option<OwnedFd>,
 ) -> Result<(Child, u64), Failure> {
     let log = OpenOptions::new()
         .create(true)
@@ -211,7 +250,12 @@ fn spawn(
         .map_err(|e| cannot("open", &node.log, &e))?
         .len();
     let child = Command::new(program)
-        .args(["serve", "--stop-with-stdin", "--config"])
+        .arg(if control.is_some() {
+            "dev-node"
+        } else {
+            "serve"
+        })
+        .args(["--stop-with-stdin", "--config"])
         .arg(&node.config)
         .arg("--pid-file")
         .arg(&node.pid)
@@ -220,36 +264,13 @@ fn spawn(
         .args((format == LogFormat::Json).then_some("--log-format=json"))
         // This process holds the pipe open. Nodes stop when it closes, however this process ends.
         .stdin(Stdio::piped())
-        .stdout(cloned)
+        .stdout(control.unwrap_or(cloned.into()))
         .stderr(log)
         // Ctrl-C on the terminal must reach only this process, which then stops the nodes in order.
         .process_group(0)
         .spawn()
         .map_err(|e| Failure::local(format!("cannot start node n{}: {e}", node.id)))?;
     Ok((child, log_start))
-}
-
-async fn wait(
-    mut child: Child,
-    killed: tokio::sync::oneshot::Receiver<()>,
-) -> std::io::Result<ExitStatus> {
-    // `Child::wait` would close stdin, which stops the node.
-    let _stdin = child.stdin.take();
-    tokio::select! {
-        biased;
-        status = child.wait() => return status,
-        Ok(()) = killed => {}
-    }
-    child.kill().await?;
-    child.wait().await
-}
-
-fn terminate(pid: u32) {
-    if let Some(pid) = i32::try_from(pid).ok().and_then(Pid::from_raw)
-        && let Err(error) = kill_process(pid, Signal::TERM)
-    {
-        tracing::debug!(%error, "a node has ended by itself");
-    }
 }
 
 fn describe_exit(status: &std::io::Result<ExitStatus>) -> String {

@@ -1,4 +1,4 @@
-//! `Job`: the command of `dunlin lock`, with all the processes that it starts.
+//! `Job`: the command of `dunlin lock` or `dunlin chaos run`, with all its processes.
 //!
 //! The command stays in this process group, so a terminal or a supervisor reaches it directly.
 
@@ -8,7 +8,6 @@ use std::os::unix::process::ExitStatusExt;
 use std::process::{Command, ExitStatus, Stdio};
 use std::time::Duration;
 
-use dunlin_client::Stamp;
 use nix::libc::{SIGCONT, SIGHUP, SIGKILL, SIGTERM, SIGTSTP, SIGTTIN, SIGTTOU};
 use rustix::process::{
     Pid, Signal, WaitOptions, getpid, kill_process, set_child_subreaper, waitpid,
@@ -18,7 +17,7 @@ use tokio::net::unix::pipe::Receiver;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::processes::{Mask, Process, descendants, ignores, is_in_foreground};
-use super::reaper::{self, CANNOT_RUN};
+use super::reaper::{self, CANNOT_RUN, Variable};
 use super::signals::{Received, Signals, is_ending};
 
 /// How often processes that were told to end are looked for.
@@ -31,7 +30,7 @@ const LAST_WAIT: Duration = Duration::from_secs(1);
 const RELOAD_TIME: Duration = Duration::from_secs(1);
 
 /// A command that runs.
-pub(super) struct Job {
+pub(crate) struct Job {
     /// `None` once it has ended.
     reaper: Option<Pid>,
     reports: Lines<BufReader<Receiver>>,
@@ -55,7 +54,7 @@ struct Interruption {
 
 /// How a command has ended.
 #[derive(Clone, Copy)]
-pub(super) enum End {
+pub(crate) enum End {
     Code(u8),
     Signal(i32),
     /// The reaper has ended before it reported the command's start.
@@ -63,8 +62,15 @@ pub(super) enum End {
 }
 
 impl End {
+    fn of(status: ExitStatus) -> Self {
+        let code = status.code().and_then(|it| u8::try_from(it).ok());
+        status
+            .signal()
+            .map_or(Self::Code(code.unwrap_or(u8::MAX)), Self::Signal)
+    }
+
     /// Returns the exit code that a shell would report.
-    pub(super) fn code(self) -> u8 {
+    pub(crate) fn code(self) -> u8 {
         match self {
             Self::Code(code) => code,
             Self::Signal(signal) => u8::try_from(128 + signal).unwrap_or(u8::MAX),
@@ -75,11 +81,15 @@ impl End {
 
 impl Job {
     /// Starts the first of `words` with the others as its arguments, and these signals blocked.
-    pub(super) fn start(words: &[OsString], token: Stamp, blocked: Mask) -> io::Result<Self> {
+    pub(crate) fn start(
+        words: &[OsString],
+        variables: &[Variable],
+        blocked: Mask,
+    ) -> io::Result<Self> {
         let is_heir = !getpid().is_init()
             && descendants(getpid()).is_empty()
             && set_child_subreaper(Some(getpid())).is_ok();
-        let (reaper, reports) = reaper::start(words, token, blocked)?;
+        let (reaper, reports) = reaper::start(words, variables, blocked)?;
         Ok(Self {
             reaper: Some(reaper),
             reports: BufReader::new(Receiver::from_owned_fd(reports.into())?).lines(),
@@ -130,10 +140,18 @@ impl Job {
                 }
             }
         }
-        let code = status.code().and_then(|it| u8::try_from(it).ok());
-        status
-            .signal()
-            .map_or(End::Code(code.unwrap_or(u8::MAX)), End::Signal)
+        End::of(status)
+    }
+
+    /// Waits until the command ends, and forwards no signals. This is cancel-safe.
+    pub(crate) async fn wait(&mut self) -> End {
+        if self.command.is_none() {
+            self.command = self.report().await.and_then(Pid::from_raw);
+        }
+        match self.command {
+            Some(_) => End::of(ExitStatus::from_raw(self.report().await.unwrap_or(SIGKILL))),
+            None => End::Unknown,
+        }
     }
 
     /// Waits for the reaper's next report. Returns `None` once it has ended. This is cancel-safe.
@@ -226,7 +244,7 @@ impl Job {
 
     /// Asks all processes to end, and kills those that are left at `kill_at`. Those of another user
     /// may survive that.
-    pub(super) async fn stop(&self, kill_at: Instant) {
+    pub(crate) async fn stop(&self, kill_at: Instant) {
         if Instant::now() < kill_at {
             self.signal_all(SIGTERM);
         }
@@ -241,7 +259,7 @@ impl Job {
     }
 
     /// Ends the reaper, so that what is still running outlives this process.
-    pub(super) fn leave(&mut self) {
+    pub(crate) fn leave(&mut self) {
         // The id of a reaper that was collected already may be another process's.
         if let Some(reaper) = self.reaper.take()
             && let Ok(None) = waitpid(Some(reaper), WaitOptions::NOHANG)

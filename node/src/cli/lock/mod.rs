@@ -17,14 +17,17 @@ use dunlin_client::{Client, Status};
 use rustix::process::Pid;
 use tokio::time::{Instant, sleep, sleep_until};
 
-use self::job::{End, Job};
-pub(crate) use self::reaper::run_as_child;
+pub(crate) use self::job::{End, Job};
+pub(crate) use self::processes::{Mask, ignores};
+pub(crate) use self::reaper::{Variable, run_as_child};
 use self::signals::Signals;
 use super::context::{connect, with_client};
 use super::failure::Failure;
 use crate::cli::syntax::command::{Common, duration};
 use crate::cli::terminal::output::{Output, say};
 
+/// The variable in which the command finds the fencing token.
+const TOKEN: &str = "DUNLIN_LOCK_TOKEN";
 /// Exit code if the lock was lost.
 const LOST: u8 = 9;
 /// A wait is mentioned after this time.
@@ -161,7 +164,8 @@ async fn run_to_end(common: &Common, task: &Lock) -> Result<End, Failure> {
             signal = signals.ending() => return Ok(Ok(End::Signal(signal))),
             lock = Box::pin(acquire(client, task)) => lock?,
         };
-        let ended = match Job::start(&task.command, lock.token(), signals.inherited) {
+        let token = [(TOKEN.into(), Some(lock.token().to_string().into()))];
+        let ended = match Job::start(&task.command, &token, signals.inherited) {
             Ok(job) => supervise(job, &lock, &mut signals).await,
             Err(error) => {
                 say(&format!(

@@ -16,7 +16,7 @@ pub(super) struct Process {
 
 /// A set of signals, in the kernel's encoding.
 #[derive(Clone, Copy, PartialEq, Eq, Default)]
-pub(super) struct Mask(pub(super) u64);
+pub(crate) struct Mask(pub(super) u64);
 
 impl Process {
     /// Returns `None` if the process has gone.
@@ -75,6 +75,6 @@ pub(super) fn is_in_foreground() -> bool {
     Process::read(getpid()).is_some_and(|own| own.foreground == own.group)
 }
 
-pub(super) fn ignores(process: Pid, signal: i32) -> bool {
+pub(crate) fn ignores(process: Pid, signal: i32) -> bool {
     Mask::read(process, "SigIgn:").has(signal)
 }

@@ -14,7 +14,6 @@ use std::os::fd::{AsRawFd, RawFd};
 use std::os::unix::process::CommandExt;
 use std::process::Command;
 
-use dunlin_client::Stamp;
 use nix::sys::signal::{self, SigSet};
 use rustix::io::{FdFlags, fcntl_setfd};
 use rustix::process::{
@@ -26,14 +25,15 @@ use tokio::signal::unix::SignalKind;
 use super::processes::{Mask, descendants};
 use crate::cli::terminal::output::say;
 
-/// The variable in which the command finds the fencing token.
-const TOKEN: &str = "DUNLIN_LOCK_TOKEN";
 /// The names lack `dunlin`, so that the reaper survives `pkill -9 dunlin`.
 const REAPER: &str = "(lock-reaper)";
 const LAUNCHER: &str = "(lock-launcher)";
 /// Exit codes of shells for a command that cannot be run, and one that is not found.
 pub(super) const CANNOT_RUN: u8 = 126;
 const NOT_FOUND: u8 = 127;
+
+/// An environment variable to set or, without a value, to remove.
+pub(crate) type Variable = (OsString, Option<OsString>);
 
 /// The arguments of the reaper and the launcher.
 struct ChildArgs<'a> {
@@ -49,7 +49,7 @@ struct ChildArgs<'a> {
 /// and its wait status, and ends with the last process.
 pub(super) fn start(
     words: &[OsString],
-    token: Stamp,
+    variables: &[Variable],
     blocked: Mask,
 ) -> io::Result<(Pid, PipeReader)> {
     let (reader, writer) = io::pipe()?;
@@ -60,11 +60,14 @@ pub(super) fn start(
         blocked,
         words,
     };
-    let reaper = orders
-        .command(REAPER)
-        .env(TOKEN, token.to_string())
-        .spawn()?;
-    Ok((Pid::from_child(&reaper), reader))
+    let mut reaper = orders.command(REAPER);
+    for (name, value) in variables {
+        match value {
+            Some(value) => reaper.env(name, value),
+            None => reaper.env_remove(name),
+        };
+    }
+    Ok((Pid::from_child(&reaper.spawn()?), reader))
 }
 
 /// Acts as the reaper or the launcher if the arguments say so, and returns the exit code.
@@ -104,8 +107,8 @@ impl ChildArgs<'_> {
         command
     }
 
-    /// Runs with all signals blocked, as inherited from `dunlin lock`.
     fn reap(&self) -> io::Result<()> {
+        SigSet::all().thread_block()?;
         let path = format!("/proc/self/fd/{}", self.reports);
         let mut reports = File::options().write(true).open(path)?;
         nix::unistd::close(self.reports)?;

@@ -30,7 +30,12 @@ use crate::cli::terminal::output::Output;
 use crate::cli::terminal::spool::{self, Audited};
 use refusals::{RefusalLimit, is_audit};
 
-pub(crate) fn run(serve: &Serve, output: &mut Output) -> Result<(), Failure> {
+/// Runs the command. `finish` gets the server process before it starts.
+pub(crate) fn run(
+    serve: &Serve,
+    output: &mut Output,
+    finish: &dyn Fn(Daemon) -> Daemon,
+) -> Result<(), Failure> {
     let text = Config::read(&serve.config);
     // A check is for people, unless the command itself says otherwise.
     let named = text.as_deref().ok().filter(|_| !serve.only_checks);
@@ -67,7 +72,7 @@ pub(crate) fn run(serve: &Serve, output: &mut Output) -> Result<(), Failure> {
         .build()
         .map_err(|e| Failure::local(format!("cannot start: {e}")))?;
     runtime.spawn(boxed(refusals.clone().run()));
-    let served = runtime.block_on(Box::pin(run_daemon(serve, daemon)) as Running<'_>);
+    let served = runtime.block_on(Box::pin(run_daemon(serve, finish(daemon))) as Running<'_>);
     refusals.end_period();
     // Dropping the runtime would wait for the thread that reads stdin.
     runtime.shutdown_background();

@@ -19,7 +19,14 @@ pub(crate) struct Args {
 }
 
 /// Commands that connect to no cluster, or to none but their own.
-const OFFLINE: [&str; 5] = ["dev", "serve", "certificate", "completions", "manual"];
+const OFFLINE: [&str; 6] = [
+    "dev",
+    "chaos",
+    "serve",
+    "certificate",
+    "completions",
+    "manual",
+];
 
 impl Args {
     /// Returns the definition of the command line. Unlike [`command`](CommandFactory::command), it
@@ -168,6 +175,14 @@ pub(crate) enum Format {
 #[derive(Subcommand, Debug)]
 pub(crate) enum RawTask {
     Dev(RawDev),
+    #[command(subcommand)]
+    Chaos(crate::cli::dev::chaos::Chaos),
+    /// Run a node for `dunlin dev --chaos`
+    #[command(
+        hide = true,
+        after_help = "Only `dunlin dev --chaos` can start `dunlin dev-node`."
+    )]
+    DevNode(RawServe),
     #[command(alias = "set")]
     Put(RawPut),
     Get(RawGet),
@@ -266,7 +281,7 @@ Examples:
 ///
 /// --wan simulates cross-region latency, with up to 2% jitter, and does not need root. Only packets
 /// between nodes are delayed, so a client is in the same region as the node it talks to.
-#[derive(clap::Args, Debug)]
+#[derive(clap::Args, Default, Debug)]
 #[command(after_help = "\
 Examples:
   dunlin dev
@@ -320,6 +335,9 @@ pub(crate) struct RawDev {
     /// it to reach a test cluster from outside its container
     #[arg(long)]
     pub(crate) open_to_everybody: bool,
+    /// Let `dunlin chaos` and an HTTP API inject faults, for this run
+    #[arg(long)]
+    pub(crate) chaos: bool,
 }
 
 /// Run a node until SIGTERM or Ctrl-C

@@ -52,6 +52,8 @@ pub(crate) struct Common {
 #[derive(Debug)]
 pub(crate) enum Task {
     Dev(Dev),
+    Chaos(crate::cli::dev::chaos::Chaos),
+    DevNode(Serve),
     Serve(Serve),
     Request(Request),
     /// The options of the shell, as they were typed.
@@ -117,6 +119,7 @@ pub(crate) struct Dev {
     pub(crate) redis_split: bool,
     /// Whether the front ends listen on all addresses.
     pub(crate) is_exposed: bool,
+    pub(crate) has_chaos: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -218,6 +221,8 @@ impl TryFrom<Args> for Command {
             .map(|_| common.keyspace.clone());
         let task = match args.task {
             RawTask::Dev(raw) => Task::Dev(raw.try_into()?),
+            RawTask::Chaos(task) => Task::Chaos(task),
+            RawTask::DevNode(raw) => Task::DevNode(raw.try_into()?),
             RawTask::Serve(raw) => Task::Serve(raw.try_into()?),
             RawTask::Put(raw) => Task::Request(Request::Put(raw.try_into()?)),
             RawTask::Get(raw) => Task::Request(Request::Get(raw.try_into()?)),
@@ -387,6 +392,7 @@ impl TryFrom<RawDev> for Dev {
             traces,
             redis_split: raw.redis_split,
             is_exposed: raw.open_to_everybody,
+            has_chaos: raw.chaos,
             wan: round_trips.map(|it| Wan::new(it, loss.unwrap_or_default())),
             log_format: raw.log_format.map(log_format).unwrap_or_default(),
         })

@@ -4,7 +4,7 @@ use clap::Command;
 
 /// Each heading with its commands. A command that is not named goes under the last heading.
 const GROUPS: [(&str, &str); 7] = [
-    ("Getting started", "dev shell"),
+    ("Getting started", "dev chaos shell"),
     (
         "Keys",
         "put get delete cas incr append expire scan batch watch lock outcome",

@@ -12,6 +12,7 @@ use super::command::{Request, Task};
 use crate::cli::access::token::Token;
 use crate::cli::admin::keyspace::Keyspace;
 use crate::cli::cp::Copy;
+use crate::cli::dev::chaos::Chaos;
 use crate::cli::failure::Failure;
 use crate::cli::members::Node;
 use crate::cli::region::Region;
@@ -150,7 +151,18 @@ fn ignored(typed: &RawCommon, task: &Task) -> Vec<(&'static str, &'static str)> 
             note(is_serial, "--level serial", "a scan reads at `quorum` then");
         }
         Task::Request(_) => {}
+        Task::Chaos(task) => {
+            for (is_there, option) in [(has_keyspace, "--keyspace")].into_iter().chain(connection) {
+                let is_used = option == "--context" && !matches!(task, Chaos::Run(_));
+                note(
+                    is_there && !is_used,
+                    option,
+                    "`dunlin chaos` is not a client",
+                );
+            }
+        }
         Task::Dev(_)
+        | Task::DevNode(_)
         | Task::Serve(_)
         | Task::Completions(_)
         | Task::Manual(_)

@@ -43,6 +43,18 @@ const VARIABLES: &[(&str, &str)] = &[
         "`dunlin lock` sets it for its command: the [fencing token](docs/watch.md#fencing-tokens)",
     ),
     (
+        "DUNLIN_URL",
+        "The nodes' HTTP addresses, separated by commas. `dunlin chaos run` sets it for its command, and the Python client reads it",
+    ),
+    (
+        "DUNLIN_CHAOS_URL",
+        "`dunlin chaos run` sets it for its command: the [fault API](docs/chaos.md#the-fault-api)",
+    ),
+    (
+        "DUNLIN_PROGRAM",
+        "The binary that the pytest fixtures run. `dunlin chaos run` sets it for its command",
+    ),
+    (
         "DUNLIN_SEED",
         "Only for [tests with `dunlin-sim`](docs/testing-your-app.md): the seeds to run, such as `42` or `0..1000`",
     ),

@@ -23,6 +23,7 @@ from .. import _settings
 from ..aio import AsyncClient
 from ..blocking import Client
 from ..errors import DunlinError, error_of
+from .faults import Faults
 
 # Seconds for anything that should take a moment. A loaded machine is slow.
 _PATIENCE = 90
@@ -73,6 +74,10 @@ class Node:
         self.address: str = fields["address"]
         """The node's native protocol address, for `dunlin --at`."""
         self.url = f"{scheme}://{fields['http']}"
+        self.s3_url = f"{scheme}://{fields['s3']}" if fields.get("s3") else None
+        redis = scheme.replace("http", "redis")
+        self.redis_url = f"{redis}://{fields['redis']}" if fields.get("redis") else None
+        self.region: str = fields.get("region", "")
         self.log = self._folder / "log"
         self.config = self._folder / "config.toml"
         """The node reads this file when it restarts."""
@@ -97,8 +102,7 @@ class Node:
     def restart(self, wait: bool = True) -> None:
         """Kills the node if it is running, and starts it. It needs a majority to become ready."""
         self.kill()
-        with self.log.open("ab") as log:
-            self._process = self._cluster._start(["serve", "--config", str(self.config)], log, log)
+        self._launch()
         if wait:
             self._cluster._await(lambda: self._is_ready(), f"node {self.id} is not ready")
 
@@ -116,6 +120,10 @@ class Node:
         if self._process is not None and self._is_paused:
             self._is_paused = False
             self._process.send_signal(signal.SIGCONT)
+
+    def _launch(self) -> None:
+        with self.log.open("ab") as log:
+            self._process = self._cluster._start(["serve", "--config", str(self.config)], log, log)
 
     def _end(self, number: signal.Signals) -> None:
         self._cluster._is_whole = self._is_paused = False
@@ -135,6 +143,40 @@ class Node:
         return self._is_ready() and self._cluster._succeeds(url)
 
 
+class _SupervisedNode(Node):
+    """A node whose parent is `dunlin dev --chaos`."""
+
+    @property
+    def is_running(self) -> bool:
+        is_open = self._cluster._guard.returncode is None
+        return is_open and bool(self._cluster.faults._call("GET", "")["nodes"][self.id - 1]["pid"])
+
+    def pause(self) -> None:
+        if not self.is_running:
+            raise RuntimeError(f"node {self.id} is not running")
+        self._cluster.faults.pause(self)
+
+    def resume(self) -> None:
+        if self.is_running:
+            self._end_faults("pause")
+
+    def _launch(self) -> None:
+        self._end_faults("pause", "stop", "kill")
+
+    def _end(self, number: signal.Signals) -> None:
+        faults = self._cluster.faults
+        if self._cluster._guard.returncode is None:
+            (faults.kill if number == signal.SIGKILL else faults.stop)(self)
+
+    def _end_faults(self, *kinds: str) -> None:
+        faults = self._cluster.faults
+        for fault in faults._call("GET", "faults")["faults"]:
+            if fault["fault"] in kinds and self.id in fault["nodes"]:
+                if fault["nodes"] != [self.id]:
+                    raise RuntimeError(f"end the fault {fault['description']!r} as a whole")
+                faults._call("DELETE", f"faults/{fault['id']}")
+
+
 class Cluster:
     """Starts a cluster in a temporary folder, and waits until it serves. Use it with `with`.
 
@@ -148,6 +190,8 @@ class Cluster:
         regions: Regions to assign to the nodes in turn.
         zones: Zones to assign to the nodes in turn.
         program: The binary. Default: DUNLIN_PROGRAM, the wheel dunlin-server, or `dunlin` on PATH.
+        chaos: Whether the cluster has `faults`. Given a `Faults`, this uses that running cluster
+            instead of starting one, and leaves it running.
     """
 
     def __init__(
@@ -159,15 +203,23 @@ class Cluster:
         regions: Sequence[str] = (),
         zones: Sequence[str] = (),
         program: str | os.PathLike[str] | None = None,
+        chaos: bool | Faults = False,
     ) -> None:
         self.program = _find_program(program)
         self.nodes: list[Node] = []
         self._token: str | None = None
         self._is_whole = False
         self._last_answer = ""
+        self._faults = chaos if isinstance(chaos, Faults) else None
+        self._is_borrowed = self._faults is not None
+        self._supervisor: subprocess.Popen[bytes] | None = None
+        self._healed_id = 0
+        running = self._faults._call("GET", "") if self._faults else None
+        if running and (auth or tls):
+            raise error_of("INVALID_CONFIG", "a running cluster cannot get `auth` or `tls`")
         with ExitStack() as undo:
             folder = undo.enter_context(tempfile.TemporaryDirectory(prefix="dunlin-test-"))
-            self.folder = Path(folder).resolve()
+            self.folder = Path(running["context"]).parent if running else Path(folder).resolve()
             self.context, self.ca = self.folder / "context.toml", self.folder / "ca.pem"
             inherited = os.environ.items()
             self.environment = {
@@ -179,29 +231,45 @@ class Cluster:
             guard = ["/bin/sh", "-c", _GUARD]
             self._guard = subprocess.Popen(guard, stdin=subprocess.PIPE, process_group=0)
             undo.callback(self._end)
+            undo.callback(self._stop_supervisor)
             options = ["--nodes", str(nodes)]
             for option, names in (("--regions", regions), ("--zones", zones)):
                 if names:
                     options += [option, names if isinstance(names, str) else ",".join(names)]
-            self._found(options, auth, tls)
+            ready = running or self._found(options, bool(chaos))
+            kind, scheme = _SupervisedNode if chaos else Node, "https" if tls else "http"
+            self.nodes = [kind(self, fields, scheme) for fields in ready["nodes"]]
+            if self._faults:
+                self.environment["DUNLIN_CHAOS_URL"] = self._faults.url
+            if tls:
+                _set(self.context, "http", self.urls)
             settings = _settings.find(self.urls, self.context, None, None, None)
             self._http = undo.enter_context(
                 httpx.Client(verify=settings.tls.current(), trust_env=False)
             )
-            for node in self.nodes:
+            for node in self.nodes if auth or tls or not chaos else ():
+                _set(node.config, "tls", tls)
+                _set(node.config, "open_to_everybody", not auth)
                 node.restart(wait=False)
             if auth:
                 self._await(lambda: all(n._is_ready() for n in self.nodes), "a node is not ready")
                 self._token = self.create_token("dunlin-testing", admin="*")
                 self._http.headers["authorization"] = f"Bearer {self._token}"
                 self.environment["DUNLIN_TOKEN"] = self._token
-            self.heal()
+            self._clean_up()
             self._undo = undo.pop_all()
 
     @property
     def urls(self) -> list[str]:
         """The HTTP addresses of all nodes."""
         return [node.url for node in self.nodes]
+
+    @property
+    def faults(self) -> Faults:
+        """Injects partitions, stale reads, lost replies and more."""
+        if self._faults is None:
+            raise RuntimeError("faults need `Cluster(chaos=True)`, and Dunlin 0.1.2 or later")
+        return self._faults
 
     def client(self, keyspace: str = "default", **options: Any) -> Client:
         """Returns a cluster admin client for all nodes. `options` are passed to `Client`."""
@@ -255,8 +323,14 @@ class Cluster:
         return str(self.run(*words)["token"])
 
     def heal(self) -> None:
-        """Resumes and restarts all nodes that need it, and waits until each reaches all others."""
-        for node in self.nodes:
+        """Ends all faults, restarts nodes that need it, and waits until each reaches all others."""
+        if self._faults:
+            state = self._faults._call("GET", "")
+            # Other processes may have injected faults too.
+            if state["last_fault"] > self._healed_id or not all(it["pid"] for it in state["nodes"]):
+                self._faults.heal()
+                self._healed_id, self._is_whole = state["last_fault"], self._is_borrowed
+        for node in () if self._faults else self.nodes:
             node.resume()
             if not node.is_running:
                 node.restart(wait=False)
@@ -276,6 +350,13 @@ class Cluster:
     def __exit__(self, *_: object) -> None:
         self.close()
 
+    def _clean_up(self) -> None:
+        """Ends the faults of a test. The schedule of `dunlin chaos run` must continue."""
+        if not self._is_borrowed:
+            return self.heal()
+        while self.faults._injected:
+            self.faults._injected.pop().end()
+
     def _options(self, keyspace: str) -> dict[str, Any]:
         return {"urls": self.urls, "keyspace": keyspace, "token": self._token, "ca": self.ca}
 
@@ -291,30 +372,36 @@ class Cluster:
             process_group=self._guard.pid,
         )
 
-    def _found(self, options: list[str], auth: bool, tls: bool) -> None:
-        """Lets `dunlin dev` make the files. It then ends: only a parent can wait for a node."""
+    def _found(self, options: list[str], chaos: bool) -> dict[str, Any]:
+        """Runs `dunlin dev`. Without chaos it then ends: only a parent can wait for a node."""
+        log = self.folder / "dev.log"
         for tries_left in reversed(range(10)):
             port = str(random.SystemRandom().choice(_PORTS))
             words = ["dev", "--json", "--data", str(self.folder), "--port", port, *options]
-            with self._start(words, subprocess.PIPE, subprocess.PIPE) as dev:
-                assert dev.stdout is not None
-                try:
-                    line = dev.stdout.readline()
-                finally:
-                    dev.terminate()
-                told = dev.communicate(timeout=_PATIENCE)[1]
+            with log.open("wb") as told:
+                self._supervisor = self._start(words + ["--chaos"] * chaos, subprocess.PIPE, told)
+            assert self._supervisor.stdout is not None
+            line = self._supervisor.stdout.readline().decode()
             try:
-                ready = _answer(line.decode(), told.decode(errors="replace"))
-                break
+                ready = _answer(line, log.read_text(errors="replace"))
+                # A front end is off if its port is taken.
+                if (ready.get("s3", True) and ready.get("redis", True)) or not tries_left:
+                    break
             except DunlinError as error:
                 if error.code != "ADDRESS_IN_USE" or not tries_left:
                     raise
-        self.nodes = [Node(self, fields, "https" if tls else "http") for fields in ready["nodes"]]
-        for node in self.nodes:
-            _set(node.config, "tls", tls)
-            _set(node.config, "open_to_everybody", not auth)
-        if tls:
-            _set(self.context, "http", self.urls)
+            self._stop_supervisor()
+        if chaos:
+            self._faults = Faults(ready["chaos"])
+        else:
+            self._stop_supervisor()
+        return ready
+
+    def _stop_supervisor(self) -> None:
+        if self._supervisor is not None:
+            self._supervisor.terminate()
+            self._supervisor.communicate(timeout=_PATIENCE)
+            self._supervisor = None
 
     def _succeeds(self, url: str) -> bool:
         try:
@@ -333,7 +420,7 @@ class Cluster:
             time.sleep(pause := min(pause * 1.5, 0.1))
 
     def _end(self) -> None:
-        for node in self.nodes:
+        for node in () if self._faults else self.nodes:
             node.kill()
         # A process that was forked meanwhile holds the guard's input open.
         os.killpg(self._guard.pid, signal.SIGKILL)

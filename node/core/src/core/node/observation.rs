@@ -1,4 +1,4 @@
-//! What a simulation's checkers need to know of a node.
+//! What simulations and chaos tests need of a node.
 
 use dunlin_protocol::{Key, KeyspaceId, NodeId, RecordHead};
 
@@ -22,6 +22,11 @@ impl Node {
     #[doc(hidden)]
     pub fn assume_free_bytes(&mut self, bytes: u64) {
         self.disk_space.get_or_insert_default().free_bytes = bytes;
+    }
+
+    /// Sends reads below a quorum to these nodes first.
+    pub(crate) fn prefer_stale(&mut self, nodes: Vec<NodeId>) {
+        self.peers.stale = nodes;
     }
 
     /// Returns whether a majority of all members has confirmed the node's clock.

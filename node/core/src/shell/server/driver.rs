@@ -15,6 +15,7 @@ use dunlin_storage::Engine;
 use tokio::sync::{Notify, mpsc};
 use tokio::time::{Instant, sleep_until, timeout};
 
+use super::Interceptor;
 use super::joining::Waiting;
 use super::meter::{Meter, Questions};
 use crate::core::{ColdRead, Computation, Computed, Input, Node, Outbox, ReplyTo, Span};
@@ -65,6 +66,7 @@ pub(super) struct Driver {
     pub(super) watch: Option<Box<dyn Fn(bool)>>,
     pub(super) start: Instant,
     pub(super) hooks: OnceCell<Hooks>,
+    pub(super) interceptor: OnceCell<Rc<dyn Interceptor>>,
     /// Takes the spans of traced requests, if the binary exports them.
     pub(super) spans: OnceCell<Box<dyn Fn(Span)>>,
     /// When the node gets its next timeout.
@@ -168,6 +170,9 @@ impl Driver {
 
     #[inline]
     fn handle(&self, now: Now, input: Input) {
+        if let Some(interceptor) = self.interceptor.get().filter(|it| it.wants(&input)) {
+            return interceptor.hold(input);
+        }
         let watch = |is_busy| self.watch.as_ref().map_or((), |watch| watch(is_busy));
         let mut node = self.node.borrow_mut();
         watch(true);
@@ -351,6 +356,9 @@ impl Outbox for &Driver {
     }
 
     fn reply_client(&mut self, to: ReplyTo, reply: &ClientReply) {
+        if let Some(interceptor) = self.interceptor.get() {
+            interceptor.replied(to, reply);
+        }
         self.transport.reply_client(to, reply);
     }
 

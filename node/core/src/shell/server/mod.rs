@@ -7,6 +7,7 @@ mod bootstrap;
 mod driver;
 mod environment;
 mod error;
+mod interceptor;
 mod joining;
 mod liveness;
 mod meter;
@@ -15,6 +16,7 @@ mod prepare;
 
 pub use environment::Environment;
 pub use error::ServeError;
+pub use interceptor::Interceptor;
 pub use joining::Admissions;
 pub use liveness::{Liveness, Stuck};
 pub use meter::{Meter, Metrics};
@@ -152,6 +154,7 @@ impl Server {
             watch,
             start: Instant::now(),
             hooks: OnceCell::new(),
+            interceptor: OnceCell::new(),
             spans: OnceCell::new(),
             alarm: Cell::new(Tick(0)),
             earlier: Notify::new(),

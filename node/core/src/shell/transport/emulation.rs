@@ -1,7 +1,7 @@
 //! [`Emulation`]: delays and drops the packets to nodes of other regions, for `dunlin dev --wan`.
 //!
 //! Each node holds its own packets back for half of the round trip. Packets to any other address,
-//! such as that of a client, leave at once.
+//! such as that of a client, leave at once. Chaos tests use the same socket with other [`Links`].
 
 use std::collections::BTreeMap;
 use std::future::poll_fn;
@@ -18,13 +18,35 @@ use quinn::{AsyncUdpSocket, UdpPoller};
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep_until};
 
-use crate::config::{Loss, Wan};
-use crate::shell::thread::spawn_local;
+use super::socket::Socket;
+use super::udp::Udp;
+use crate::config::Wan;
 
 /// A packet takes up to this share longer than the distance demands.
 const JITTER: f64 = 0.02;
 /// Maximum size in bytes of the packets that a socket holds back. More are lost.
 const MAX_HELD_BYTES: usize = 64 << 20;
+
+/// Says what happens to outgoing packets.
+pub trait Links: std::fmt::Debug + Send + Sync {
+    /// Returns the link to an address, or `None` if its packets leave at once.
+    fn to(&self, address: SocketAddr) -> Option<Link>;
+}
+
+/// One direction of an impaired link.
+#[derive(Clone, Copy, Debug)]
+pub struct Link {
+    node: NodeId,
+    delay: Duration,
+    loss: f64,
+}
+
+impl Link {
+    /// Describes the link to a node. `loss` is the share of lost packets, from 0 to 1.
+    pub fn new(node: NodeId, delay: Duration, loss: f64) -> Self {
+        Self { node, delay, loss }
+    }
+}
 
 /// The distances from one node to the others. Clones share them.
 #[derive(Clone, Debug)]
@@ -77,24 +99,33 @@ impl Emulation {
         lock(&self.routes).nodes.insert(canonical(address), node);
     }
 
-    /// Returns a socket that holds packets back, and then sends them through `inner`. Needs a
-    /// `LocalSet`.
+    /// Returns a socket that holds packets back, and then sends them through `inner`.
     pub(super) fn wrap(&self, inner: Arc<dyn AsyncUdpSocket>) -> Arc<dyn AsyncUdpSocket> {
-        let (poller, earlier) = (inner.clone().create_io_poller(), Arc::new(Notify::new()));
-        let socket = Arc::new(DelayingSocket {
-            inner,
-            emulation: self.clone(),
-            line: Mutex::new(Line::new(self.me.0)),
-            earlier: earlier.clone(),
-        });
-        spawn_local(send_when_due(Arc::downgrade(&socket), poller, earlier));
-        socket
+        DelayingSocket::start(inner, Box::new(self.clone()), self.me.0)
     }
+}
 
-    fn delay_to(&self, address: SocketAddr) -> Option<(NodeId, Duration)> {
+impl Links for Emulation {
+    fn to(&self, address: SocketAddr) -> Option<Link> {
         let routes = lock(&self.routes);
-        let node = routes.nodes.get(&canonical(address))?;
-        Some((*node, *routes.delays.get(node)?))
+        let node = *routes.nodes.get(&canonical(address))?;
+        Some(Link::new(
+            node,
+            *routes.delays.get(&node)?,
+            self.wan.loss.share(),
+        ))
+    }
+}
+
+impl Socket {
+    /// Returns a socket whose outgoing packets take these links. Needs a tokio runtime.
+    #[doc(hidden)]
+    pub fn impair(self, links: Box<dyn Links>, seed: u64) -> io::Result<Arc<dyn AsyncUdpSocket>> {
+        let inner = match self {
+            Self::Std(socket) => Arc::new(Udp::new(socket)?),
+            Self::Abstract(socket) => socket,
+        };
+        Ok(DelayingSocket::start(inner, links, seed))
     }
 }
 
@@ -124,7 +155,8 @@ struct Line {
     batches: BTreeMap<(Instant, u64), Batch>,
     bytes: usize,
     numbered: u64,
-    /// When the last packet to each node leaves. None overtakes another, as on most real paths.
+    /// When the last packet to each node leaves. None overtakes another, as on most real paths,
+    /// unless the delay has shrunk.
     last: BTreeMap<NodeId, Instant>,
     random: SplitMix,
 }
@@ -141,11 +173,11 @@ impl Line {
     }
 
     /// Takes the packets that are not lost. Returns whether they are the next to leave.
-    fn push(&mut self, transmit: &Transmit<'_>, node: NodeId, delay: Duration, loss: Loss) -> bool {
+    fn push(&mut self, transmit: &Transmit<'_>, Link { node, delay, loss }: Link) -> bool {
         let size = transmit.segment_size.unwrap_or(transmit.contents.len());
         let mut contents = Vec::with_capacity(transmit.contents.len());
         for packet in transmit.contents.chunks(size.max(1)) {
-            if !loss.hits(self.random.draw()) {
+            if (self.random.draw() % 1_000_000) as f64 / 1e6 >= loss {
                 contents.extend_from_slice(packet);
             }
         }
@@ -155,7 +187,9 @@ impl Line {
         let jitter = JITTER * (self.random.draw() % 1_000) as f64 / 1e3;
         let due = Instant::now() + delay.mul_f64(1.0 + jitter);
         let last = self.last.entry(node).or_insert(due);
-        *last = due.max(*last);
+        *last = due
+            .max(*last)
+            .min(Instant::now() + delay.mul_f64(1.0 + JITTER));
         self.numbered += 1;
         self.bytes += contents.len();
         let place = (*last, self.numbered);
@@ -174,7 +208,7 @@ impl Line {
 #[derive(Debug)]
 struct DelayingSocket {
     inner: Arc<dyn AsyncUdpSocket>,
-    emulation: Emulation,
+    links: Box<dyn Links>,
     line: Mutex<Line>,
     /// Notified if a packet has to leave before all others, and when the socket is dropped.
     earlier: Arc<Notify>,
@@ -188,6 +222,18 @@ enum Next {
 }
 
 impl DelayingSocket {
+    fn start(inner: Arc<dyn AsyncUdpSocket>, links: Box<dyn Links>, seed: u64) -> Arc<Self> {
+        let (poller, earlier) = (inner.clone().create_io_poller(), Arc::new(Notify::new()));
+        let socket = Arc::new(Self {
+            inner,
+            links,
+            line: Mutex::new(Line::new(seed)),
+            earlier: earlier.clone(),
+        });
+        tokio::spawn(send_when_due(Arc::downgrade(&socket), poller, earlier));
+        socket
+    }
+
     /// Sends the first batch if it is due.
     fn send_next(&self) -> Next {
         let line = &mut *lock(&self.line);
@@ -197,6 +243,15 @@ impl DelayingSocket {
         let ((due, _), batch) = (*first.key(), first.get());
         if due > Instant::now() {
             return Next::Sleep(Some(due));
+        }
+        if self
+            .links
+            .to(batch.destination)
+            .is_some_and(|it| it.loss >= 1.0)
+        {
+            // The link was cut meanwhile.
+            line.bytes -= first.remove().contents.len();
+            return Next::Send;
         }
         let sent = self.inner.try_send(&Transmit {
             destination: batch.destination,
@@ -250,10 +305,10 @@ impl AsyncUdpSocket for DelayingSocket {
     }
 
     fn try_send(&self, transmit: &Transmit<'_>) -> io::Result<()> {
-        let Some((node, delay)) = self.emulation.delay_to(transmit.destination) else {
+        let Some(link) = self.links.to(transmit.destination) else {
             return self.inner.try_send(transmit);
         };
-        if lock(&self.line).push(transmit, node, delay, self.emulation.wan.loss) {
+        if lock(&self.line).push(transmit, link) {
             self.earlier.notify_one();
         }
         Ok(())
@@ -292,7 +347,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn single_packets_are_lost_and_the_others_keep_their_order() {
         let (mut line, start) = (Line::new(1), Instant::now());
-        let (delay, loss) = (Duration::from_millis(100), "10%".parse().expect("a share"));
+        let delay = Duration::from_millis(100);
         // Batches of ten packets, each of which is its own number.
         for first in (0..10_000_u16).step_by(10) {
             let contents = Vec::from_iter((first..first + 10).flat_map(u16::to_be_bytes));
@@ -303,7 +358,7 @@ mod tests {
                 segment_size: Some(2),
                 src_ip: None,
             };
-            line.push(&transmit, NodeId(2), delay, loss);
+            line.push(&transmit, Link::new(NodeId(2), delay, 0.1));
         }
         let packets = Vec::from_iter(line.batches.values().flat_map(|it| it.contents.chunks(2)));
         assert!((8_900..9_100).contains(&packets.len()), "{}", packets.len());

@@ -39,6 +39,8 @@ mod versions;
 pub use crate::config::{ETHERNET_MTU, LARGEST_MTU, TransportSettings};
 pub use carrier::{Local, Transport};
 pub use connection_limits::TransportMetrics;
+#[doc(hidden)]
+pub use emulation::{Link, Links};
 pub use ending::refusal;
 pub use receiver::Receiver;
 

@@ -62,7 +62,8 @@ fn the_page_has_every_status() {
     );
     page.text(&format!(
         "Success has the code `{}`. One more code exists only on the command line: `dunlin lock`
-        reports `LOCK_LOST`, with exit code 9, if it loses the lock while its command runs.",
+        reports `LOCK_LOST`, with exit code 9, if it loses the lock while its command runs. \
+        `dunlin chaos run --json` reports `COMMAND_FAILED`, with the exit code of its command.",
         Status::Ok
     ));
 

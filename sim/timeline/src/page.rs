@@ -11,7 +11,7 @@ const STYLE: &str = include_str!("page.css");
 const SCRIPT: &str = include_str!("page.js");
 
 /// Returns the whole page.
-pub(super) fn render(timeline: &Timeline) -> String {
+pub(crate) fn render(timeline: &Timeline) -> String {
     let mut page = String::new();
     let title = escape(&timeline.title);
     page += "<!doctype html>\n<html lang=\"en\">\n<head>\n<meta charset=\"utf-8\">\n";
@@ -218,7 +218,7 @@ fn millis(duration: Duration) -> f64 {
 }
 
 /// Escapes text for HTML, also within quoted attributes.
-pub(super) fn escape(text: &str) -> String {
+pub(crate) fn escape(text: &str) -> String {
     let mut escaped = String::with_capacity(text.len());
     for c in text.chars() {
         match c {
@@ -234,7 +234,7 @@ pub(super) fn escape(text: &str) -> String {
 }
 
 /// Returns a time as people write it: `3.204 s`, `12:03.204` or `1:12:03.204`.
-pub(super) fn clock(time: Duration) -> String {
+pub(crate) fn clock(time: Duration) -> String {
     let (seconds, millis) = (time.as_secs(), time.subsec_millis());
     let (hours, minutes) = (seconds / 3600, seconds / 60 % 60);
     match (hours, minutes) {
@@ -245,7 +245,7 @@ pub(super) fn clock(time: Duration) -> String {
 }
 
 /// Returns the class that gives an element the colour of a fate.
-pub(super) fn class(fate: Fate) -> &'static str {
+pub(crate) fn class(fate: Fate) -> &'static str {
     match fate {
         Fate::Done => "done",
         Fate::Refused => "refused",

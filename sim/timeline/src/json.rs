@@ -3,19 +3,19 @@
 use std::fmt::Write as _;
 
 /// A list in the making.
-pub(super) struct List {
+pub(crate) struct List {
     text: String,
 }
 
 impl List {
-    pub(super) fn new() -> Self {
+    pub(crate) fn new() -> Self {
         Self {
             text: "[".to_owned(),
         }
     }
 
     /// Adds a value that is JSON already, such as a number or another list.
-    pub(super) fn add(&mut self, value: impl std::fmt::Display) -> &mut Self {
+    pub(crate) fn add(&mut self, value: impl std::fmt::Display) -> &mut Self {
         if self.text.len() > 1 {
             self.text.push(',');
         }
@@ -23,11 +23,11 @@ impl List {
         self
     }
 
-    pub(super) fn add_text(&mut self, text: &str) -> &mut Self {
+    pub(crate) fn add_text(&mut self, text: &str) -> &mut Self {
         self.add(quoted(text))
     }
 
-    pub(super) fn finish(&mut self) -> String {
+    pub(crate) fn finish(&mut self) -> String {
         self.text.push(']');
         std::mem::take(&mut self.text)
     }

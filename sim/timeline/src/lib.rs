@@ -4,8 +4,7 @@
 //! contradict each other. Below it shows the whole run: a lane for each node and client, with
 //! faults as shaded spans and operations as bars.
 //!
-//! A lane is known by its name, for example `node 2` or `client 1`. Nothing here depends on the
-//! rest of the simulator.
+//! A lane is known by its name, for example `node 2` or `client 1`.
 
 mod json;
 mod page;

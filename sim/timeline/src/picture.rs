@@ -11,7 +11,7 @@ const MOST_FAULTS: usize = 6;
 
 /// Writes the calls that contradict each other, and the faults of that time. Writes nothing if
 /// there are no such calls.
-pub(super) fn render(page: &mut String, calls: &[Operation], faults: &[Trouble]) {
+pub(crate) fn render(page: &mut String, calls: &[Operation], faults: &[Trouble]) {
     if calls.is_empty() {
         return;
     }

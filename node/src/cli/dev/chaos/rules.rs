@@ -1,0 +1,73 @@
+//! What the supervisor and a node tell each other, as lines of JSON. Both run the same binary.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+use super::fault::Fault;
+use super::order::Kind;
+
+/// All faults that are in force, for one node.
+#[derive(Clone, Default, PartialEq, Debug, Serialize, Deserialize)]
+#[serde(default)]
+pub(super) struct Rules {
+    /// Grows with each change.
+    pub(super) revision: u64,
+    pub(super) node: u64,
+    /// The address of each node, from node 1 on.
+    pub(super) addresses: Vec<SocketAddr>,
+    pub(super) faults: BTreeMap<u64, Fault>,
+    /// The folder in which all nodes count the hits of faults.
+    pub(super) counters: PathBuf,
+    /// Chooses the requests that a fault with a `rate` hits.
+    pub(super) seed: u64,
+    pub(super) is_recorded: bool,
+}
+
+impl Rules {
+    /// Returns the newest fault of a kind at a node. It replaces older ones while it lasts.
+    pub(super) fn at(&self, node: u64, kind: Kind) -> Option<&Fault> {
+        (self.faults.values()).rfind(|it| it.kind == kind && it.nodes.contains(&node))
+    }
+
+    /// Returns the delay that such a fault adds at this node.
+    pub(super) fn delay(&self, kind: Kind) -> Duration {
+        self.at(self.node, kind).map_or(Duration::ZERO, |it| it.by)
+    }
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) enum Notice {
+    /// The rules of this revision are in force.
+    Applied(u64),
+    Request(Request),
+}
+
+/// A request that a node has handled. Times count from 1970, without any skew.
+#[derive(Clone, Default, Debug, Serialize, Deserialize)]
+pub(super) struct Request {
+    pub(super) began: Duration,
+    pub(super) ended: Duration,
+    /// The keyspace's id, which tells apart keyspaces that have had the same name.
+    pub(super) keyspace: String,
+    pub(super) key: String,
+    pub(super) asked: String,
+    pub(super) answered: String,
+    pub(super) result: Ending,
+}
+
+#[derive(Clone, Default, PartialEq, Debug, Serialize, Deserialize)]
+pub(super) enum Ending {
+    /// It has returned this version. Versions sort as text.
+    Read(String),
+    Written(String),
+    Done,
+    #[default]
+    Refused,
+    Unknown,
+    LostReply,
+    Cut,
+}
