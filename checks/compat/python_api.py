@@ -36,7 +36,8 @@ def function(thing: Any) -> Facts:
     for it in signature.parameters.values():
         text = str(it.replace(annotation=it.empty))
         if str(it.annotation).startswith("Unpack["):
-            options = getattr(dunlin._core.operations, it.annotation[len("Unpack[") : -1])
+            known = vars(dunlin._core.operations) | inspect.unwrap(thing).__globals__
+            options = known[it.annotation[len("Unpack[") : -1]]
             facts["keywords"] += [f"{name}=..." for name in options.__annotations__]
         elif it.kind in (it.KEYWORD_ONLY, it.VAR_KEYWORD):
             facts["keywords"].append(text)

@@ -156,11 +156,19 @@ def test_a_lost_reply_has_an_effect_and_a_cut_none(
     # The count is for all nodes together.
     inject(count=2, only="writes")
     assert [bool(redis(it, add)) for it in cluster.nodes] == [False, False, True]
+    assert cluster.run("chaos", "list")["faults"] == []
     with cluster.faults.cut(after=100):
         assert redis(node, "SET short v", f"SET short {'v' * 200}") == b"+OK\r\n"
         assert redis(node, "GET short").startswith(b"$1\r\n")
     with inject(stall=60), pytest.raises(httpx.ReadTimeout):
         HTTP.get(f"{node.s3_url}/default/k", timeout=0.3)
+
+
+def test_a_cut_ends_open_watches(cluster: Cluster) -> None:
+    with HTTP.stream("GET", f"{cluster.urls[0]}/v1/watch/default?prefix=w") as watch:
+        cluster.faults.cut()
+        with pytest.raises(httpx.RemoteProtocolError):
+            watch.read()
 
 
 def test_transfers_are_cut_midway_under_tls() -> None:
@@ -172,7 +180,7 @@ def test_transfers_are_cut_midway_under_tls() -> None:
             http.put(url, content=b"x" * 1_000_000)
         with http.stream("GET", url) as response, pytest.raises(httpx.TransportError):
             response.read()
-        assert 90_000 < response.num_bytes_downloaded <= 100_000
+        assert response.num_bytes_downloaded == 100_000
         assert http.get(url).content == bytes(1_000_000)
 
 

@@ -1,9 +1,11 @@
 //! `Processes`: the node processes of a dev cluster.
 
 use std::collections::BTreeMap;
+use std::ffi::OsStr;
 use std::fs::OpenOptions;
 use std::io::{Read, Seek, SeekFrom, Write};
 use std::os::fd::OwnedFd;
+use std::os::unix::ffi::OsStrExt;
 use std::os::unix::net::UnixStream;
 use std::path::PathBuf;
 use std::process::{ExitStatus, Stdio};
@@ -34,11 +36,19 @@ pub(super) struct Processes {
     running: JoinSet<Ended>,
     /// The process id of each running node.
     ids: BTreeMap<u64, u32>,
-    program: PathBuf,
+    pub(super) launcher: Launcher,
     dev: Dev,
     founders: u64,
     /// With `--chaos`, the control socket of each node, until the supervisor takes it.
     pub(super) controls: BTreeMap<u64, UnixStream>,
+}
+
+/// What starts a node.
+#[derive(Debug, serde::Deserialize)]
+pub(super) struct Launcher {
+    program: PathBuf,
+    /// Replaces the inherited variables.
+    environment: Option<Vec<(Vec<u8>, Vec<u8>)>>,
 }
 
 #[derive(Debug)]
@@ -58,8 +68,11 @@ impl Processes {
         let mut processes = Self {
             running: JoinSet::new(),
             ids: BTreeMap::new(),
-            program: std::env::current_exe()
-                .map_err(|e| Failure::local(format!("cannot find this binary: {e}")))?,
+            launcher: Launcher {
+                environment: None,
+                program: std::env::current_exe()
+                    .map_err(|e| Failure::local(format!("cannot find this binary: {e}")))?,
+            },
             dev: dev.clone(),
             founders: layout.founders as u64,
             controls: BTreeMap::new(),
@@ -84,7 +97,7 @@ impl Processes {
         // This is in no file, so that it ends with the run.
         let exposure = (self.dev.is_exposed && node.id <= self.founders).then_some("--expose");
         let (mut child, log_start) =
-            spawn(&self.program, node, self.dev.log_format, exposure, control)?;
+            spawn(&self.launcher, node, self.dev.log_format, exposure, control)?;
         // The id is available because nobody has waited for the process yet.
         let pid = child.id().unwrap_or_default();
         self.ids.insert(node.id, pid);
@@ -233,7 +246,7 @@ impl Ended {
 
 /// Starts a node. Also returns the offset in its log at which this run begins.
 fn spawn(
-    program: &std::path::Path,
+    launcher: &Launcher,
     node: &Node,
     format: LogFormat,
     exposure: Option<&str>,
@@ -249,7 +262,15 @@ fn spawn(
         .metadata()
         .map_err(|e| cannot("open", &node.log, &e))?
         .len();
-    let child = Command::new(program)
+    let mut command = Command::new(&launcher.program);
+    if let Some(variables) = &launcher.environment {
+        command.env_clear().envs(
+            variables
+                .iter()
+                .map(|it| (OsStr::from_bytes(&it.0), OsStr::from_bytes(&it.1))),
+        );
+    }
+    let child = command
         .arg(if control.is_some() {
             "dev-node"
         } else {

@@ -161,6 +161,7 @@ class _SupervisedNode(Node):
             self._end_faults("pause")
 
     def _launch(self) -> None:
+        self._cluster._share_launcher()
         self._end_faults("pause", "stop", "kill")
 
     def _end(self, number: signal.Signals) -> None:
@@ -328,6 +329,7 @@ class Cluster:
             state = self._faults._call("GET", "")
             # Other processes may have injected faults too.
             if state["last_fault"] > self._healed_id or not all(it["pid"] for it in state["nodes"]):
+                self._share_launcher()
                 self._faults.heal()
                 self._healed_id, self._is_whole = state["last_fault"], self._is_borrowed
         for node in () if self._faults else self.nodes:
@@ -349,6 +351,15 @@ class Cluster:
 
     def __exit__(self, *_: object) -> None:
         self.close()
+
+    def _share_launcher(self) -> None:
+        """Makes the supervisor restart nodes with the current `program` and `environment`."""
+        if not self._is_borrowed:
+            pairs = [[list(os.fsencode(it)) for it in pair] for pair in self.environment.items()]
+            (draft := self.folder / ".dunlin-chaos/draft").write_text(
+                json.dumps({"program": str(self.program), "environment": pairs})
+            )
+            draft.replace(draft.with_name("launcher.json"))
 
     def _clean_up(self) -> None:
         """Ends the faults of a test. The schedule of `dunlin chaos run` must continue."""

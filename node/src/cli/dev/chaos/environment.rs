@@ -11,7 +11,8 @@ use crate::cli::lock::Variable;
 const WORDS: [&str; 9] = [
     "DUNLIN", "AWS", "S3", "S3CMD", "BOTO", "MINIO", "MC", "RCLONE", "RESTIC",
 ];
-const SCHEMES: [&str; 6] = [
+const SCHEMES: [&str; 7] = [
+    "sentinel://",
     "redis://",
     "rediss://",
     "valkey://",

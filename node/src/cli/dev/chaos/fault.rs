@@ -98,8 +98,13 @@ impl Fault {
             after: parse("after", order.after.as_ref(), |it| {
                 parse_size(it).map_err(|e| e.to_string())
             })?,
-            duration: parse("duration", order.duration.as_ref(), time)?,
+            duration: parse("for", order.duration.as_ref(), time)?,
         })
+    }
+
+    /// Whether the fault is for this front end.
+    pub(super) fn reaches(&self, node: u64, interface: &str) -> bool {
+        self.nodes.contains(&node) && self.via.is_none_or(|via| via.name() == interface)
     }
 
     /// Whether the fault affects packets in this direction.

@@ -64,8 +64,11 @@ impl Kind {
 #[derive(Clone, Copy, PartialEq, Eq, Debug, ValueEnum, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub(super) enum Interface {
+    #[serde(alias = "HTTP")]
     Http,
+    #[serde(alias = "S3")]
     S3,
+    #[serde(alias = "Redis")]
     Redis,
 }
 

@@ -28,6 +28,11 @@ pub(super) struct Rules {
 }
 
 impl Rules {
+    /// Returns the file whose length counts an event of a fault.
+    pub(super) fn counter(&self, event: &str, fault: u64) -> PathBuf {
+        self.counters.join(format!("{event}-{fault}"))
+    }
+
     /// Returns the newest fault of a kind at a node. It replaces older ones while it lasts.
     pub(super) fn at(&self, node: u64, kind: Kind) -> Option<&Fault> {
         (self.faults.values()).rfind(|it| it.kind == kind && it.nodes.contains(&node))

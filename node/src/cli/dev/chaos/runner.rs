@@ -45,6 +45,8 @@ const PORT_ATTEMPTS: usize = 10;
 ///
 /// Faults begin before the command does. The exit code is the command's. A failure leaves a
 /// timeline and the nodes' logs. A seed repeats the schedule of faults, but not the exact timing.
+///
+/// With --json, each seed prints an object after the output of its command.
 #[derive(clap::Args, Debug)]
 #[command(after_help = "\
 Examples:
@@ -80,7 +82,7 @@ pub(crate) struct Run {
     #[arg(long, value_name = "DIR", default_value = "dunlin-chaos")]
     out: PathBuf,
     /// The command and its arguments
-    #[arg(required = true, last = true)]
+    #[arg(required = true, trailing_var_arg = true)]
     command: Vec<OsString>,
 }
 
@@ -283,19 +285,20 @@ impl Run {
             "faults: {faults}, requests: {requests}{scope} stale reads: {stale_reads}, lost replies: {lost_replies}"
         );
         let verdict = match code {
-            130 => format!("seed {seed} was interrupted"),
+            129 | 130 | 143 => format!("seed {seed} was interrupted"),
             0 => format!("seed {seed} passed"),
             _ => format!("seed {seed} failed with exit code {code}"),
         };
         say(&format!("{verdict} ({counts})"));
-        if requests == 0 {
+        // Higher codes mean that it could not run, or got a signal.
+        if requests == 0 && code < 126 {
             say(
-                "warning: the command has used no key of this cluster: make it read DUNLIN_URL, DUNLIN_CONTEXT, REDIS_URL or AWS_ENDPOINT_URL",
+                "warning: the command has read or written no single key here: check that it uses DUNLIN_URL, DUNLIN_CONTEXT, REDIS_URL or AWS_ENDPOINT_URL",
             );
         }
         if crashes > 0 {
             say(
-                "warning: a node has ended without a fault, which may be a bug in Dunlin: see its log",
+                "warning: a node has ended without a fault, which may be a bug in Dunlin: its log is beside the timeline",
             );
         }
         timeline.title = format!("dunlin chaos run, seed {seed}");

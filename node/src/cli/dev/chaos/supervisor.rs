@@ -133,6 +133,7 @@ impl<'a> Supervisor<'a> {
     }
 
     async fn handle(&mut self, call: Call) -> Reply {
+        self.remove_spent();
         match call {
             Call::Describe => {
                 let mut reply = done("running");
@@ -208,6 +209,22 @@ impl<'a> Supervisor<'a> {
         self.expiries.retain(|it| it.1 != id);
         if self.rules.faults.remove(&id).is_some() {
             self.recording.iter().for_each(|it| it.end_fault(id));
+        }
+    }
+
+    /// Ends the faults that have reached their count, unless they may still stall a connection.
+    fn remove_spent(&mut self) {
+        let hits = |id| {
+            self.rules
+                .counter("hits", id)
+                .metadata()
+                .map_or(0, |it| it.len())
+        };
+        let spent = self.rules.faults.iter().filter(|(id, it)| {
+            it.stall.is_zero() && it.count.is_some_and(|count| hits(**id) >= count.into())
+        });
+        for id in Vec::from_iter(spent.map(|it| *it.0)) {
+            self.remove(id);
         }
     }
 
@@ -295,6 +312,11 @@ impl<'a> Supervisor<'a> {
             return Ok(());
         }
         if self.down.remove(&id) && self.processes.id(id).is_none() {
+            // The Python fixtures let a test change how nodes restart.
+            if let Ok(json) = std::fs::read(self.rules.counters.join("launcher.json")) {
+                self.processes.launcher = serde_json::from_slice(&json)
+                    .map_err(|e| Failure::local(format!("launcher.json: {e}")))?;
+            }
             self.processes.launch(node, Some(&line))?;
         }
         if let Some(socket) = self.processes.controls.remove(&id) {

@@ -69,10 +69,11 @@ pub(super) fn wrap(control: Control, interface: &'static str, inner: Handler) ->
                 stall,
                 request,
             } = tokio::select! {
-                biased;
-                Some(strike) = struck.recv() => strike,
-                () = &mut serving => return,
-            };
+                            biased;
+                            Some(strike) = struck.recv() => strike,
+                            Some(strike) = total_cut(control.clone(), interface) => strike,
+            () = &mut serving => return,
+                        };
             control.record(Request {
                 ended: since_epoch(),
                 ..request
@@ -84,15 +85,59 @@ pub(super) fn wrap(control: Control, interface: &'static str, inner: Handler) ->
     })
 }
 
+/// Waits for a new `cut` of all requests, which also ends watches and transfers that have begun.
+async fn total_cut(mut control: Control, interface: &str) -> Option<Strike> {
+    let known = control
+        .rules
+        .borrow_and_update()
+        .faults
+        .keys()
+        .last()
+        .copied();
+    loop {
+        control.rules.changed().await.ok()?;
+        let rules = control.rules.borrow_and_update();
+        let is_total = |(id, it): &(&u64, &Fault)| {
+            Some(**id) > known
+                && it.kind == Kind::Cut
+                && it.reaches(rules.node, interface)
+                && (it.rate, it.count, it.only, it.after) == (1.0, None, None, None)
+        };
+        if let Some((id, fault)) = rules.faults.iter().find(is_total) {
+            return Some(Strike::new(
+                *id,
+                fault,
+                format!("open {interface} connection"),
+            ));
+        }
+    }
+}
+
+impl Strike {
+    fn new(id: u64, fault: &Fault, asked: String) -> Self {
+        let (answered, result) = match fault.kind {
+            Kind::LoseReply => ("reply lost", Ending::LostReply),
+            _ => ("connection cut", Ending::Cut),
+        };
+        let request = Request {
+            began: since_epoch(),
+            asked,
+            answered: answered.to_owned(),
+            result,
+            ..Request::default()
+        };
+        Self {
+            fault: id,
+            stall: fault.stall,
+            request,
+        }
+    }
+}
+
 impl Saboteur {
     /// Counts an event at all nodes together, and returns its number. Appends are atomic.
     fn count(&self, event: &str, fault: u64) -> u64 {
-        let path = self
-            .control
-            .rules
-            .borrow()
-            .counters
-            .join(format!("{event}-{fault}"));
+        let path = self.control.rules.borrow().counter(event, fault);
         let count = || {
             let mut file = File::options().create(true).append(true).open(&path)?;
             file.write_all(b".")?;
@@ -145,35 +190,19 @@ impl Gate for Saboteur {
         if self.interface == Interface::Http.name() && !target.starts_with(b"/v1/") {
             return None;
         }
-        let strike = |id, fault: &Fault| {
-            let (answered, result) = match fault.kind {
-                Kind::LoseReply => ("reply lost", Ending::LostReply),
-                _ => ("connection cut", Ending::Cut),
-            };
-            let asked = format!(
+        let asked = || {
+            format!(
                 "{} {} {}",
                 self.interface,
                 text(verb.as_bytes()),
                 text(target)
-            );
-            let request = Request {
-                began: since_epoch(),
-                asked,
-                answered: answered.to_owned(),
-                result,
-                ..Request::default()
-            };
-            Strike {
-                fault: id,
-                stall: fault.stall,
-                request,
-            }
+            )
         };
+        let strike = |id, fault| Strike::new(id, fault, asked());
         let rules = self.control.rules.borrow().clone();
         let mut chosen = rules.faults.iter().rev().filter(|(id, it)| {
             matches!(it.kind, Kind::LoseReply | Kind::Cut)
-                && it.nodes.contains(&rules.node)
-                && it.via.is_none_or(|via| via.name() == self.interface)
+                && it.reaches(rules.node, self.interface)
                 && it
                     .only
                     .is_none_or(|only| (only == Access::Writes) == is_write)
@@ -265,6 +294,11 @@ impl AsyncWrite for Metered {
         cx: &mut Context<'_>,
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
+        // Many clients take a response whose headers end early for an empty one.
+        let is_head = bytes.starts_with(b"HTTP/1.") && !self.is_cut;
+        if is_head && let Some(end) = bytes.windows(4).position(|it| it == b"\r\n\r\n") {
+            return Pin::new(&mut self.inner).poll_write(cx, &bytes[..end + 4]);
+        }
         let most = ready!(self.poll_allowance(false)).min(bytes.len());
         let len = ready!(Pin::new(&mut self.inner).poll_write(cx, &bytes[..most]))?;
         self.spend(len, false);
