@@ -202,6 +202,8 @@ pub use context::{Context, ContextError, Pointer};
 #[allow(deprecated)]
 pub use deprecated::{CaError, Route};
 pub use error::{ConnectError, Error, InDoubt, ProtocolError};
+#[doc(hidden)]
+pub use lock::RemoteLock;
 pub use lock::{Election, Leader, Leaders, Lock, LockLost, LockRequest};
 pub use net::tls::{Credentials, CredentialsError};
 pub use observer::Observer;

@@ -74,7 +74,8 @@ def test_a_one_way_partition_delivers_writes_but_no_replies(cluster: Cluster, db
     first, _, mute = cluster.nodes
     ask(first, db, "all", "old").raise_for_status()
     cluster.faults.partition(mute, one_way=True)
-    assert ask(first, db, "all", "new", "500ms").status_code == 504
+    assert ask(first, db, "all", "new", "500ms").json()["in_doubt"] is True
+    assert ask(first, db, "all", timeout="100ms").json()["in_doubt"] is False
     until(lambda: ask(mute, db, "one").text == "new")
 
 

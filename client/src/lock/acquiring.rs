@@ -88,11 +88,7 @@ impl Acquisition {
     /// Sends one write. It runs as a task, so that a lock which nobody awaits any more is dropped,
     /// and with that released.
     async fn attempt(&mut self) -> Result<Lock, Error> {
-        let condition = match &self.sighted {
-            Some((claim, _)) if self.is_free() => Condition::Version(claim.version),
-            _ => Condition::Absent,
-        };
-        let terms = self.terms.clone();
+        let (condition, terms) = (self.condition(), self.terms.clone());
         let taking = self.runtime.spawn(boxed(async move {
             let sent = Instant::now();
             let written = terms.take(condition).await?;
@@ -106,12 +102,24 @@ impl Acquisition {
             })
     }
 
+    /// Returns the condition under which the lock may be taken now.
+    pub(super) fn condition(&self) -> Condition {
+        match &self.sighted {
+            Some((claim, _)) if self.is_free() => Condition::Version(claim.version),
+            _ => Condition::Absent,
+        }
+    }
+
     /// Notes what the key holds. A lease counts from the first sight of its version.
-    fn see(&mut self, claim: Option<Claim>) {
+    pub(super) fn see(&mut self, claim: Option<Claim>) {
         let known = self.sighted.as_ref().map(|(claim, _)| claim.version);
         if claim.as_ref().map(|claim| claim.version) != known {
             self.sighted = claim.map(|claim| (claim, Instant::now()));
         }
+    }
+
+    pub(super) fn sighted(&self) -> Option<&Claim> {
+        self.sighted.as_ref().map(|it| &it.0)
     }
 
     /// Returns from when on the sighted claim may be replaced. `None` means never.
@@ -124,13 +132,13 @@ impl Acquisition {
         }
     }
 
-    fn is_free(&self) -> bool {
+    pub(super) fn is_free(&self) -> bool {
         self.free_at().is_some_and(|at| at <= Instant::now())
     }
 
     /// Waits until the lock may be free, or until `end`. Renewals prolong the wait, and cost no
     /// request.
-    async fn wait(&mut self, end: Instant) {
+    pub(super) async fn wait(&mut self, end: Instant) {
         while let Some((claim, _)) = &self.sighted {
             let expiry = self.follower.instant_of(claim.expires_at);
             let until = self.free_at().unwrap_or(end).min(expiry).min(end);

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use dunlin_protocol::{Attributes, Condition, Millis, Stamp, UploadId};
+use dunlin_protocol::{Attributes, Condition, Millis, Stamp};
 
 use crate::client::Client;
 use crate::error::Error;
@@ -30,7 +30,7 @@ pub(super) struct Terms {
     /// How much longer than the lease the key lives.
     pub(super) margin: Duration,
     /// Tells the writes of this acquisition from all others.
-    pub(super) holder: UploadId,
+    pub(super) holder: String,
 }
 
 /// One version of a lock's key.
@@ -41,14 +41,14 @@ pub(super) struct Claim {
     /// `None` if something else than a lock has written the key. It is never taken over then.
     pub(super) lease: Option<Duration>,
     pub(super) expires_at: Millis,
-    holder: Option<String>,
+    pub(super) holder: Option<String>,
 }
 
 impl Terms {
     /// Returns the write that takes the lock if `condition` holds.
     pub(super) fn take(&self, condition: Condition) -> Write {
         let put = self.client.put(self.key.clone(), self.value.clone());
-        put.attribute(HOLDER, self.holder.to_string())
+        put.attribute(HOLDER, self.holder.clone())
             .attribute(LEASE, self.lease.as_millis().to_string())
             .ttl(self.lease + self.margin)
             .condition(condition)
@@ -85,7 +85,7 @@ impl Terms {
 
     /// Whether this acquisition has written a claim.
     pub(super) fn has_made(&self, claim: &Claim) -> bool {
-        claim.holder == Some(self.holder.to_string())
+        claim.holder.as_ref() == Some(&self.holder)
     }
 }
 

@@ -15,8 +15,10 @@ mod claim;
 mod election;
 mod follower;
 mod held;
+mod remote;
 mod request;
 
 pub use election::{Election, Leader, Leaders};
 pub use held::{Lock, LockLost};
+pub use remote::RemoteLock;
 pub use request::LockRequest;

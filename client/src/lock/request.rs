@@ -167,7 +167,7 @@ impl LockRequest {
         Acquisition::new(self.terms()?).run(end_of(limit)).await
     }
 
-    fn terms(self) -> Result<Terms, Error> {
+    pub(super) fn terms(self) -> Result<Terms, Error> {
         let (key, value) = (self.key?, self.value?);
         if !(SHORTEST_LEASE..=LONGEST_LEASE).contains(&self.lease) {
             return Err(invalid("the lease of a lock lasts from 100 ms to a day"));
@@ -176,7 +176,7 @@ impl LockRequest {
             return Err(invalid("the value of a lock has at most 64 KiB"));
         }
         Ok(Terms {
-            holder: self.client.core.new_upload_id(),
+            holder: self.client.core.new_upload_id().to_string(),
             client: self.client.pinned(),
             key,
             value,

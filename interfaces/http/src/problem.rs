@@ -24,6 +24,10 @@ pub(crate) struct Problem {
     code: &'static str,
     /// What happened, and what to do about it.
     detail: String,
+    /// Whether the write may have been applied, or may be applied later. `false` covers only this
+    /// request, and not an earlier attempt whose response was lost, or whose outcome it queries.
+    /// With `refused_with`, only such an earlier attempt can have been applied.
+    in_doubt: bool,
     /// Number of replicas that the consistency level needs.
     #[serde(skip_serializing_if = "Option::is_none")]
     need: Option<u8>,
@@ -109,6 +113,14 @@ impl Problem {
             current,
             found: None,
         })
+    }
+
+    /// Creates the problem of a lock that is not the caller's.
+    pub(crate) fn lock(detail: &str) -> Self {
+        Self {
+            detail: detail.to_owned(),
+            ..Self::of(Status::PreconditionFailed, "")
+        }
     }
 
     /// Says where the mistake is.
@@ -250,6 +262,7 @@ impl From<Error> for Problem {
             status: status.http(),
             code: status.code(),
             detail: detail_of(&error),
+            in_doubt: status.is_indefinite(),
             need: is_counted.then_some(counts.need),
             got: is_counted.then_some(counts.got),
             alive: is_counted.then_some(counts.alive),

@@ -18,6 +18,7 @@ mod item;
 mod key;
 mod keyspaces;
 mod lines;
+mod locks;
 mod metrics;
 mod openapi;
 mod post;
@@ -39,7 +40,7 @@ use axum::http::header::CONTENT_TYPE;
 use axum::http::{HeaderValue, StatusCode};
 use axum::middleware::from_fn_with_state;
 use axum::response::{IntoResponse, Response};
-use axum::routing::{get, put};
+use axum::routing::{get, post, put};
 use dunlin_front::{Budget, Front, Link};
 use serde::Serialize;
 
@@ -105,6 +106,7 @@ pub(crate) fn router(front: Front) -> Router {
                 .post(post::post)
                 .delete(delete_prefix::delete_prefix),
         )
+        .route("/v1/locks/{keyspace}", post(locks::post))
         .route("/v1/count/{keyspace}", get(count::count))
         .route("/v1/watch/{keyspace}/{*key}", get(watch::key))
         .route("/v1/watch/{keyspace}/", get(watch::key))

@@ -1,6 +1,7 @@
 //! `/openapi.json`: the description of the interface, which the code itself yields.
 
 use axum::response::Response;
+use serde_json::{Value, json};
 use utoipa::openapi::security::{HttpAuthScheme, HttpBuilder, SecurityScheme};
 use utoipa::{IntoParams, IntoResponses, Modify, OpenApi};
 
@@ -26,6 +27,9 @@ use crate::problem::Problem;
         super::delete_prefix::delete_prefix,
         super::post::batch,
         super::post::write,
+        super::locks::acquire,
+        super::locks::renew,
+        super::locks::release,
         super::watch::key,
         super::watch::prefix,
         super::keyspaces::list,
@@ -191,7 +195,7 @@ pub(super) enum Refused {
     /// the seconds in `Retry-After`.
     #[response(status = 503, content_type = "application/problem+json")]
     Unavailable(Problem),
-    /// The request timed out. With `operation_id`, a write may still take effect.
+    /// The request timed out. With `in_doubt`, a write may still take effect.
     #[response(status = 504, content_type = "application/problem+json")]
     TimedOut(Problem),
 }
@@ -234,5 +238,41 @@ pub(super) enum NotWritten {
 
 /// Describes the interface.
 pub(super) async fn document() -> Response {
-    json_response(&Document::openapi())
+    let mut document = json!(Document::openapi());
+    complete(&mut document);
+    json_response(&document)
+}
+
+/// Adds what code generators need, and the annotations cannot express without repeating it.
+fn complete(document: &mut Value) {
+    let schemas = &mut document["components"]["schemas"];
+    // The result of an item that has failed is a problem.
+    if let Value::Object(fields) = schemas["Problem"]["properties"].clone() {
+        for (name, field) in fields.into_iter().filter(|it| it.0 != "status") {
+            schemas["ItemResult"]["properties"][name] = field;
+        }
+    }
+    let header = |about| json!({"description": about, "schema": {"type": "string"}});
+    let mut headers = json!({
+        "X-Dunlin-Session": header("The token, if there is a session"),
+        "X-Dunlin-Receipt": header("With `receipt=true`, what the cluster did"),
+        "Dunlin-Keyspace-Id": header("The keyspace that the name refers to"),
+    });
+    let paths = &mut document["paths"];
+    paths["/v1/keyspaces"]["get"]["operationId"] = "list_keyspaces".into();
+    paths["/v1/kv/{keyspace}:{op}"]["post"]["responses"]["200"]["headers"] = headers.clone();
+    let key = &mut paths["/v1/kv/{keyspace}/{key}"];
+    key["delete"]["responses"]["204"]["headers"] = headers.clone();
+    headers["ETag"] = header("The new version, in quotes");
+    for status in ["201", "204"] {
+        key["put"]["responses"][status]["headers"] = headers.clone();
+    }
+    // Any type is accepted, but generated clients would send `*/*` as it stands.
+    let bytes = json!({"schema": {"type": "string", "format": "binary"}});
+    key["put"]["requestBody"]["content"] = json!({"application/octet-stream": bytes});
+    key["head"]["operationId"] = "head".into();
+    for status in ["200", "206"] {
+        key["get"]["responses"][status]["content"] = json!({"*/*": bytes});
+        key["head"]["responses"][status]["content"] = json!({});
+    }
 }

@@ -4,16 +4,17 @@ use std::cell::RefCell;
 use std::rc::{Rc, Weak};
 use std::time::Duration;
 
-use dunlin_client::{Client, Lock};
+use dunlin_client::{Client, Lock, Stamp};
 use dunlin_protocol::Tick;
 
+use super::remote_locks::{RemoteHolder, Requests};
 use crate::random::Random;
 use crate::trial::journal::Journal;
 use crate::trial::journal::facts::Grant;
 use crate::trial::part::Part;
 use crate::trial::plan::keys::{LOCK, Usage};
 
-const LEASE: Duration = Duration::from_secs(2);
+pub(super) const LEASE: Duration = Duration::from_secs(2);
 
 pub(in crate::trial) struct Lockers {
     journal: Rc<Journal>,
@@ -21,7 +22,24 @@ pub(in crate::trial) struct Lockers {
     key: usize,
     clients: [Client; 2],
     /// All locks so far, each with the time at which it was asked for.
-    held: RefCell<Vec<(Tick, Weak<Lock>)>>,
+    held: RefCell<Vec<(Tick, Weak<dyn Holder>)>>,
+    requests: Requests,
+}
+
+/// Somebody who has got the lock.
+pub(super) trait Holder {
+    fn token(&self) -> Stamp;
+    fn is_lost(&self) -> bool;
+}
+
+impl Holder for Lock {
+    fn token(&self) -> Stamp {
+        self.token()
+    }
+
+    fn is_lost(&self) -> bool {
+        self.is_lost()
+    }
 }
 
 impl Lockers {
@@ -41,6 +59,7 @@ impl Lockers {
             key,
             clients,
             held: RefCell::default(),
+            requests: Requests::default(),
         }))
     }
 
@@ -50,7 +69,16 @@ impl Lockers {
             let max_wait = random.millis(0, 3_000);
             // The future may be dropped with a request in flight.
             let limit = random.weighted(&[(1, max_wait / 100), (4, LEASE * 10)]);
-            if let Ok(Ok(lock)) = tokio::time::timeout(limit, self.acquire(number, max_wait)).await
+            if random.chance(0.5) {
+                let asked = self.journal.stamp();
+                let granted = |holder: Rc<RemoteHolder>| self.note(number, asked, holder);
+                Box::pin(
+                    self.requests
+                        .turn(&self.client(number), max_wait, &mut random, granted),
+                )
+                .await;
+            } else if let Ok(Ok(lock)) =
+                tokio::time::timeout(limit, self.acquire(number, max_wait)).await
             {
                 tokio::time::sleep(random.exponential(LEASE / 2).min(LEASE * 2)).await;
                 if let Some(lock) = Rc::into_inner(lock).filter(|_| random.chance(0.5)) {
@@ -70,10 +98,7 @@ impl Lockers {
     }
 
     async fn acquire(&self, number: usize, max_wait: Duration) -> crate::Result<Rc<Lock>> {
-        let journal = &self.journal;
-        let client =
-            self.clients[number].in_keyspace(&journal.name_of(journal.plan.keys[self.key].space));
-        let asked = journal.stamp();
+        let (client, asked) = (self.client(number), self.journal.stamp());
         let lock = Rc::new(
             client
                 .lock(LOCK)
@@ -82,6 +107,18 @@ impl Lockers {
                 .await?
                 .ok_or("it is taken")?,
         );
+        self.note(number, asked, lock.clone());
+        Ok(lock)
+    }
+
+    fn client(&self, number: usize) -> Client {
+        let journal = &self.journal;
+        self.clients[number].in_keyspace(&journal.name_of(journal.plan.keys[self.key].space))
+    }
+
+    /// Records a grant, with a rival that still holds the lock.
+    fn note(&self, number: usize, asked: Tick, lock: Rc<dyn Holder>) {
+        let journal = &self.journal;
         let mut held = self.held.borrow_mut();
         held.retain(|(_, it)| it.upgrade().is_some_and(|it| !it.is_lost()));
         let rival = held
@@ -98,6 +135,5 @@ impl Lockers {
         journal.key(self.key).grants.push(grant);
         journal.act(Part::Locks);
         held.push((asked, Rc::downgrade(&lock)));
-        Ok(lock)
     }
 }

@@ -9,6 +9,7 @@ pub(super) mod inserts;
 pub(super) mod locks;
 #[cfg(feature = "redis")]
 pub(super) mod redis;
+mod remote_locks;
 #[cfg(feature = "s3")]
 pub(super) mod s3;
 mod scan;
