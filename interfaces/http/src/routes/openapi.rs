@@ -272,7 +272,9 @@ fn complete(document: &mut Value) {
     key["put"]["requestBody"]["content"] = json!({"application/octet-stream": bytes});
     key["head"]["operationId"] = "head".into();
     for status in ["200", "206"] {
-        key["get"]["responses"][status]["content"] = json!({"*/*": bytes});
+        // Generators use the first type. JSON is a stored document, attributes or an outcome.
+        key["get"]["responses"][status]["content"] =
+            json!({"*/*": bytes, "application/json": {"schema": {}}});
         key["head"]["responses"][status]["content"] = json!({});
     }
 }
