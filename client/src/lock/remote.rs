@@ -72,7 +72,7 @@ impl RemoteLock {
                 Err(error) => return Err(error),
             };
             // A claim that outlives a failed renewal is in the keyspace that had this name before.
-            // Its holder may be using it, so it is waited for like anybody's.
+            // Its holder may be using it, so wait until its lease expires.
             unrenewable = own.map(|it| it.version).or(unrenewable);
             if let Some(claim) = claim.as_mut().filter(|it| Some(it.version) == unrenewable) {
                 claim.holder = None;
@@ -95,7 +95,7 @@ impl RemoteLock {
         }
     }
 
-    /// Starts the lease of the claim with this token anew. Returns `false` if the lock is lost.
+    /// Renews the lease of the claim with this token. Returns `false` if the lock is lost.
     ///
     /// # Errors
     /// Fails if the cluster does not decide in time.

@@ -239,7 +239,7 @@ async fn acquire(
     params(KeyspacePath, Timed),
     request_body = LockRenewal,
     responses(
-        (status = 204, description = "The lease has started anew"),
+        (status = 204, description = "The lease is renewed"),
         NotJson,
         NotWritten,
         Refused,

@@ -19,7 +19,7 @@ const SLACK: Duration = Duration::from_millis(100);
 const REPLY_COUNTS: Duration = Duration::from_secs(2);
 /// How long a notice counts. Its sender repeats it every second.
 const NOTICE_COUNTS: Duration = Duration::from_secs(3);
-/// The least wait for a replica that lags on purpose, so that a busy machine hides no stale read.
+/// Minimum hedge delay for a replica that lags on purpose, so that load hides no stale read.
 const STALE_HEDGE: Duration = Duration::from_millis(250);
 
 /// The other nodes as this one sees them.
@@ -47,7 +47,7 @@ pub(crate) struct Peers {
     /// Nodes that are catching up. This one may be among them.
     behind: BTreeSet<NodeId>,
     /// Nodes whose replicas lag on purpose, in a chaos test. They get the reads below a quorum, and
-    /// are no proposers, because a proposer's own replica cannot lag.
+    /// are avoided as proposers, because a proposer's own replica cannot lag.
     pub(crate) stale: Vec<NodeId>,
     /// How much keyspaces with a quota hold, in the partitions that each node counts.
     sizes: BTreeMap<NodeId, Vec<(KeyspaceId, Size)>>,

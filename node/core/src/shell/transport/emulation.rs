@@ -1,7 +1,7 @@
 //! [`Emulation`]: delays and drops the packets to nodes of other regions, for `dunlin dev --wan`.
 //!
 //! Each node holds its own packets back for half of the round trip. Packets to any other address,
-//! such as that of a client, leave at once. Chaos tests use the same socket with other [`Links`].
+//! such as a client's, leave at once. Chaos tests use the same socket with other [`Links`].
 
 use std::collections::BTreeMap;
 use std::future::poll_fn;

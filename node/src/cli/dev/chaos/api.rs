@@ -108,7 +108,7 @@ impl Drop for Api {
     }
 }
 
-/// Hashes are compared in constant time.
+/// Routes a request. The secret is a hash, because hashes are compared in constant time.
 async fn parse(request: Request<Incoming>, secret: blake3::Hash) -> Result<Call, Failure> {
     let (head, body) = request.into_parts();
     let mut path = head.uri.path().split('/').skip(1);

@@ -33,7 +33,7 @@ struct Log {
     total: usize,
 }
 
-/// What a run has met. Stale reads and lost replies are counted among the requests that were kept.
+/// A run's summary. Stale reads and lost replies are counted among the requests that were kept.
 pub(super) struct Report {
     pub(super) timeline: Timeline,
     pub(super) requests: usize,
@@ -88,7 +88,7 @@ impl Recording {
         log.requests.push_back((node, request));
     }
 
-    /// Ends the recording. The timeline still lacks its texts.
+    /// Ends the recording. The caller adds the timeline's title and failure.
     pub(super) fn report(&self, nodes: usize) -> Report {
         let Log {
             faults,

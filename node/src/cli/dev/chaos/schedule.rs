@@ -155,7 +155,7 @@ mod tests {
     use super::*;
     use crate::cli::dev::chaos::fault::Fault;
 
-    /// Returns the faults of each round, except those of connections.
+    /// Returns the faults of each round, without lost replies and cuts.
     fn rounds(seed: u64, regions: &str, breaks_quorum: bool) -> Vec<Vec<Fault>> {
         let regions = Vec::from_iter(regions.chars().map(String::from));
         let mut schedule = Schedule {
