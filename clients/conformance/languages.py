@@ -1,0 +1,31 @@
+"""The clients under test, and every way in which they may differ."""
+
+import sys
+from dataclasses import dataclass
+from pathlib import Path
+
+_HERE = Path(__file__).resolve().parent
+
+
+@dataclass(frozen=True)
+class Language:
+    """A client. The defaults are the rules of docs/reference/clients.md."""
+
+    name: str
+    command: tuple[str | Path, ...]
+    default_put_is_serial: bool = False
+    in_doubt_codes: tuple[str, ...] = ("OUTCOME_UNKNOWN",)
+
+
+def _thin(name: str) -> Language:
+    return Language(name, (_HERE.parents[1] / "target/clients" / name / "driver",))
+
+
+PYTHON = Language(
+    "python",
+    (sys.executable, _HERE / "python_driver.py"),
+    # Earlier releases of the package have promised both.
+    default_put_is_serial=True,
+    in_doubt_codes=("OUTCOME_UNKNOWN", "TIMEOUT"),
+)
+LANGUAGES = [PYTHON, _thin("typescript"), _thin("go"), _thin("java")]

@@ -1,0 +1,122 @@
+"""Consistency levels, the order of plain writes, and sessions."""
+
+from typing import Any
+
+import httpx
+import pytest
+from dunlin.testing import Cluster, Faults
+
+from driver import Driver, command, ok, refusal
+from keyspace import Keyspace
+from proxy import Proxy
+from waiting import wait_until_whole
+
+
+def check_needs_a_majority(db: Driver, *writes: dict[str, Any]) -> None:
+    for answer in db("parallel", items=[it | {"timeout": 700} for it in writes]):
+        assert db.is_in_doubt(answer) or refusal(answer) in ("UNAVAILABLE", "READ_TIMEOUT")
+
+
+def test_writes_at_one_succeed_in_a_minority(
+    db: Driver,
+    cluster: Cluster,
+    http: httpx.Client,
+    keyspace: Keyspace,
+    proxy: Proxy,
+    outages: Faults,
+) -> None:
+    db.connect(urls=proxy.urls[2:])
+    db("incr", key="serial", by="1")
+    db("put", key="put", value="old")
+    db("delete", key="deleted")
+    ok(*db("batch", items=[command("put", key="item", value="old")]))
+    assert db("get", key="put")["value"] == b"old"
+    plain, serial = ["new"], ["serial"]
+    (serial if db.language.default_put_is_serial else plain).extend(["put", "deleted", "item"])
+
+    partition = outages.partition(3)
+    for key in plain:
+        db("put", key=key, value="first", level="one")
+        assert db("get", key=key, level="one")["value"] == b"first"
+        with outages.lose_reply(only="writes", count=1):
+            db("delete", key=key, level="one")
+        assert db("get", key=key, level="one") is None
+        with outages.lose_reply(only="writes", count=1):
+            ok(*db("batch", items=[command("put", key=key, value="second")], level="one"))
+        with outages.lose_reply(only="writes", count=1):
+            db("put", key=key, value="last", level="one")
+    assert proxy.lost_writes >= 3 * len(plain)
+    check_needs_a_majority(db, *(command("put", key=it, value="x", level="one") for it in serial))
+
+    partition.end()
+    wait_until_whole(cluster, http)
+    contents = keyspace.contents()
+    assert {contents[key.encode()] for key in plain} == {b"last"}
+
+
+def test_the_default_level_is_that_of_the_keyspace(
+    db: Driver, cluster: Cluster, keyspace: Keyspace, outages: Faults
+) -> None:
+    keyspace.alter(read_level="one", write_level="one")
+    keyspace.put("old", "v", level="all")
+    db.connect(urls=cluster.urls[2:])
+    outages.partition(3)
+    assert db("get", key="old")["value"] == b"v"
+    assert len(db("scan", prefix="old")) == 1
+    if db.language.default_put_is_serial:
+        check_needs_a_majority(db, command("put", key="k", value="v"))
+    else:
+        db("put", key="k", value="v")
+        db("delete", key="old")
+        ok(*db("batch", items=[command("put", key="item", value="v")]))
+        assert [it["key"] for it in db("scan", prefix="")] == [b"item", b"k"]
+        check_needs_a_majority(db, command("put", key="k", value="v", level="quorum"))
+
+
+@pytest.mark.parametrize("level", [None, "one"], ids=["default", "one"])
+def test_alternating_writers_never_lose_the_later_write(
+    db: Driver, other: Driver, cluster: Cluster, keyspace: Keyspace, level: str | None
+) -> None:
+    db.connect(urls=cluster.urls[:1])
+    other.connect(urls=cluster.urls[1:2])
+    # A read between two writes would hide a lagging clock, so each pair gets its own key.
+    for number in range(30):
+        first, second = (db, other) if number % 2 else (other, db)
+        first("put", key=str(number), value="earlier", level=level)
+        second("put", key=str(number), value="later", level=level)
+    assert list(keyspace.contents().values()) == [b"later"] * 30
+    writers = enumerate([db, other] * 10)
+    versions = [it("put", key="k", value=str(number), level=level) for number, it in writers]
+    assert versions == sorted(set(versions))
+    assert keyspace.contents()[b"k"] == b"19"
+
+
+def test_a_session_reads_its_writes_at_a_lagging_node(
+    db: Driver, other: Driver, cluster: Cluster, outages: Faults
+) -> None:
+    db.connect(urls=cluster.urls[:1])
+    other.connect(urls=cluster.urls[2:])
+    outages.lag(3, by=60)
+    session = {"session": "s", "level": "session"}
+    db("session", name="s")
+    writes = [command("put", key=key, value="v", **session) for key in "ab"]
+    assert all(map(ok, db("parallel", items=writes)))
+    ok(*db("batch", items=[command("put", key="c", value="v")], **session))
+    other("session", name="s", token=db("session_token", name="s"))
+    for key in "cba":
+        assert other("get", key=key, level="one") is None
+        assert other("get", key=key, **session)["value"] == b"v"
+
+
+def test_a_session_passes_on_its_latest_token(db: Driver, proxy: Proxy) -> None:
+    session = {"session": "s", "level": "session"}
+    db("session", name="s")
+    db("put", key="a", value="v", **session)
+    first = db("session_token", name="s")
+    db("batch", items=[command("put", key="b", value="v")], **session)
+    assert proxy.writes[-1].headers["x-dunlin-session"] == first
+    second = db("session_token", name="s")
+    assert second != first
+    db("session", name="resumed", token=second)
+    db("get", key="b", session="resumed", level="session")
+    assert proxy.requests[-1].headers["x-dunlin-session"] == second

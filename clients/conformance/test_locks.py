@@ -1,0 +1,77 @@
+"""Locks. test_failover.py also freezes the node of a holder."""
+
+from concurrent.futures import ThreadPoolExecutor
+from typing import Any
+
+from dunlin.testing import Faults
+
+from driver import Driver
+from keyspace import Keyspace
+from proxy import Proxy
+from waiting import wait_until
+
+
+def lock(db: Driver, lease: int = 15_000, wait: int = 0) -> Any:
+    return db("lock", name="job", lease=lease, wait=wait)
+
+
+def test_a_lock_excludes_other_clients(db: Driver, other: Driver, foreign: Driver) -> None:
+    tokens = []
+    for holder in (db, foreign, other, db):
+        tokens.append(lock(holder))
+        assert holder("held", name="job") is True
+        assert [lock(it) for it in (db, other, foreign) if it is not holder] == [None, None]
+        holder("close", name="job")
+    assert tokens == sorted(set(tokens))
+
+
+def test_a_waiter_gets_a_released_lock(db: Driver, other: Driver, proxy: Proxy) -> None:
+    token = lock(other)
+    assert lock(db, wait=100) is None
+    proxy.requests.clear()
+    with ThreadPoolExecutor() as pool:
+        waiter = pool.submit(lock, db, wait=10_000)
+        wait_until(lambda: proxy.requests)
+        assert not waiter.done()
+        other("close", name="job")
+        assert waiter.result() > token
+
+
+def test_a_cancelled_waiter_leaves_the_lock_free(db: Driver, other: Driver) -> None:
+    assert lock(other)
+    assert (
+        db.refusal("lock", name="job", lease=60_000, wait=30_000, cancel_after=200) == "CANCELLED"
+    )
+    other("close", name="job")
+    assert lock(other, wait=5000)
+
+
+def test_a_lock_is_acquired_and_released_under_lost_replies(
+    db: Driver, other: Driver, proxy: Proxy, faults: Faults
+) -> None:
+    with faults.lose_reply(only="writes", count=1):
+        assert lock(db)
+    assert lock(other) is None
+    with faults.lose_reply(only="writes", count=1):
+        db("close", name="job")
+    assert proxy.lost_writes >= 2
+    assert lock(other)
+
+
+def test_a_broken_lock_is_lost(db: Driver, other: Driver, keyspace: Keyspace) -> None:
+    token = lock(db, lease=1500)
+    keyspace.delete("lock:job")
+    assert lock(other) > token
+    wait_until(lambda: db("held", name="job") is False)
+    db.ask("close", name="job")
+    assert lock(db) is None, "the former holder has released its successor's lock"
+
+
+def test_an_isolated_holder_gives_up_before_its_successor_starts(
+    db: Driver, other: Driver, proxy: Proxy
+) -> None:
+    token = lock(db, lease=1000)
+    proxy.intercept = lambda _: b""
+    assert lock(other, wait=30_000) > token
+    assert db("held", name="job") is False
+    assert proxy.lost_writes >= 1

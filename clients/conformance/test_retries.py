@@ -1,0 +1,138 @@
+"""A write applies at most once, and its error says whether it is in doubt."""
+
+from typing import Any
+
+import pytest
+from dunlin.testing import Faults
+
+from driver import Driver, command, ok
+from keyspace import Keyspace
+from proxy import Proxy, Request, response
+
+# Each write, with the value that it leaves in place of "1".
+WRITES: dict[str, tuple[dict[str, Any], bytes | None]] = {
+    "put": ({"op": "put", "key": "k", "value": "2"}, b"2"),
+    "put_at_one": ({"op": "put", "key": "k", "value": "2", "level": "one"}, b"2"),
+    "put_if": ({"op": "put", "key": "k", "value": "2", "if_value": "1"}, b"2"),
+    "delete": ({"op": "delete", "key": "k"}, None),
+    "delete_at_one": ({"op": "delete", "key": "k", "level": "one"}, None),
+    "incr": ({"op": "incr", "key": "k", "by": "1"}, b"2"),
+    "append": ({"op": "append", "key": "k", "value": "2"}, b"12"),
+    "update": ({"op": "update", "key": "k", "value": "2"}, b"12"),
+    "batch_put": ({"op": "batch", "items": [command("put", key="k", value="2")]}, b"2"),
+    "batch_incr": ({"op": "batch", "items": [command("incr", key="k", by="1")]}, b"2"),
+}
+
+
+def write(db: Driver, name: str) -> dict[str, Any]:
+    """Returns the answer to one of `WRITES`. A batch may fail as a whole, or in its item."""
+    answer = db.ask(**WRITES[name][0])
+    return answer["ok"][0] if isinstance(answer.get("ok"), list) else answer
+
+
+@pytest.mark.parametrize("name", WRITES)
+def test_a_write_applies_once_after_lost_replies(
+    db: Driver, keyspace: Keyspace, proxy: Proxy, faults: Faults, name: str
+) -> None:
+    keyspace.put("k", "1")
+    with faults.lose_reply(only="writes", count=2):
+        ok(write(db, name))
+    assert proxy.lost_writes >= 2
+    assert keyspace.contents().get(b"k") == WRITES[name][1]
+
+
+def test_concurrent_increments_are_exact_under_lost_replies(
+    db: Driver, keyspace: Keyspace, proxy: Proxy, faults: Faults
+) -> None:
+    db.connect(timeout=30_000)
+    a, b = (command("incr", key=key, by="1") for key in "ab")
+    items = [command("batch", items=[a, b]), a, b, command("update", key="c", value="x")] * 3
+    for _ in range(3):
+        with faults.lose_reply(only="writes", count=10):
+            results = [ok(it) for it in db("parallel", items=items)]
+        assert all("ok" in it for batch in results[::4] for it in batch), results
+    assert proxy.lost_writes >= 30
+    assert keyspace.contents() == {b"a": b"18", b"b": b"18", b"c": b"x" * 9}
+
+
+@pytest.mark.parametrize("name", WRITES)
+def test_an_invisible_resend_does_not_undo_a_later_write(
+    db: Driver, keyspace: Keyspace, proxy: Proxy, name: str
+) -> None:
+    after_first_copy = []
+
+    def resend(request: Request) -> None:
+        if request.is_write and request.send_copy() < 300:
+            after_first_copy.append(keyspace.contents().get(b"k"))
+            # With the old value back, `if_value` would hold a second time.
+            keyspace.put("k", "1")
+
+    keyspace.put("k", "1")
+    proxy.intercept = resend
+    ok(write(db, name))
+    assert after_first_copy[0] == WRITES[name][1]
+    assert set(after_first_copy[1:]) <= {b"1"}
+    assert keyspace.contents() == {b"k": b"1"}
+
+
+def test_writes_whose_replies_are_all_lost_are_in_doubt(
+    db: Driver, keyspace: Keyspace, faults: Faults
+) -> None:
+    items = [
+        command("put", key="put", value="1"),
+        command("put", key="plain", value="1", level="one"),
+        command("incr", key="incr", by="1"),
+        command("update", key="update", value="1"),
+        command("batch", items=[command("incr", key="item", by="1")]),
+    ]
+    with faults.lose_reply(only="writes"):
+        *answers, batch = db("parallel", items=[it | {"timeout": 1200} for it in items])
+    for answer in answers + batch.get("ok", [batch]):
+        assert db.is_in_doubt(answer), answer
+    assert list(keyspace.contents().values()) == [b"1"] * len(items)
+
+
+def test_a_read_is_retried_and_never_in_doubt(
+    db: Driver, keyspace: Keyspace, proxy: Proxy, faults: Faults
+) -> None:
+    keyspace.put("k", "v")
+    with faults.lose_reply(count=2):
+        assert db("get", key="k")["value"] == b"v"
+    assert [it.status for it in proxy.requests[:2]] == [None, None]
+    with faults.lose_reply():
+        assert db.refusal("get", key="k", timeout=300) != "OUTCOME_UNKNOWN"
+
+
+def test_a_failed_condition_settles_a_lost_reply(db: Driver, proxy: Proxy, faults: Faults) -> None:
+    with faults.lose_reply(only="writes", count=1):
+        assert db.refusal("put", key="k", value="v", if_present=True) == "PRECONDITION_FAILED"
+    assert proxy.lost_writes >= 1
+
+
+def test_a_gateway_error_is_retried_safely(db: Driver, keyspace: Keyspace, proxy: Proxy) -> None:
+    statuses = [502, 408]
+
+    def fail(request: Request) -> bytes | None:
+        is_hit = request.is_write and statuses and request.send_copy() == 200
+        return response(statuses.pop(0)) if is_hit else None
+
+    proxy.intercept = fail
+    db("incr", key="k", by="1")
+    assert not statuses
+    assert keyspace.contents() == {b"k": b"1"}
+
+
+def test_a_later_rejection_leaves_a_write_in_doubt(
+    db: Driver, keyspace: Keyspace, proxy: Proxy, faults: Faults
+) -> None:
+    proxy.intercept = lambda _: response(403) if len(proxy.writes) > 1 else None
+    with faults.lose_reply(only="writes", count=1):
+        assert db.is_in_doubt(write(db, "incr"))
+    assert len(proxy.writes) == 2
+    assert keyspace.contents() == {b"k": b"1"}
+
+
+def test_redirects_are_not_followed(db: Driver, proxy: Proxy) -> None:
+    proxy.intercept = lambda _: response(307, f"Location: {proxy.urls[0]}/elsewhere")
+    db.refusal("get", key="k")
+    assert len(proxy.requests) == 1
