@@ -1,0 +1,160 @@
+import { entryOf, keyBytes, toJson, type JsonEntry } from "./encoding.js";
+import { asDunlinError, type DunlinError } from "./errors.js";
+import { Call } from "./link/call.js";
+import type { WriteId } from "./link/clock.js";
+import type { Scope } from "./link/link.js";
+import { Attempts, Failure, type Problem } from "./link/retry.js";
+import { postJson } from "./link/transport.js";
+import { Mutation } from "./mutation.js";
+import { get } from "./read.js";
+import type { Bytes, Entry, LevelOptions, Write, Written } from "./types.js";
+import { write, writtenOf, type JsonWritten } from "./write.js";
+
+/** A read or a write in a batch. */
+export type BatchItem = { op: "get"; key: Bytes } | Write;
+
+/** The outcome of an item, in the form of `Promise.allSettled`. */
+export type BatchResult<Item = BatchItem> =
+  | { status: "fulfilled"; value: Item extends { op: "get" } ? Entry | null : Written }
+  | { status: "rejected"; reason: DunlinError };
+
+const MAX_ITEMS = 1000;
+/** Far below a node's 8 MiB, since batches of up to 1 MiB have their own memory budget. */
+const MAX_BYTES = 512 << 10;
+/** An item reads up to 1 MiB, and JSON escapes a byte with up to six. */
+const MAX_RESULT_BYTES = 7 << 20;
+/** Bounds the memory of a response, below V8's longest string. */
+const MAX_RESPONSE_BYTES = 256 << 20;
+const CONCURRENT_RETRIES = 16;
+
+type Task = Mutation | { op: "get"; key: Buffer; size: number; fitsJson: true };
+type JsonResult = Problem | (JsonEntry & JsonWritten);
+
+interface JsonResults {
+  results: JsonResult[];
+  clock?: number;
+  session?: string;
+}
+
+/** What the request of a group says about one of its tasks. */
+interface Sent {
+  task: Task;
+  id?: WriteId;
+  result?: JsonResult;
+}
+
+export async function batch(
+  scope: Scope,
+  items: readonly BatchItem[],
+  options: LevelOptions,
+): Promise<BatchResult[]> {
+  const tasks = items.map(taskOf);
+  const results: BatchResult[] = [];
+  for (const group of groups(tasks)) {
+    try {
+      results.push(...(await Call.run(scope, options, (call) => runGroup(call, group))));
+    } catch (thrown) {
+      const error = asDunlinError(thrown);
+      if (results.length === 0 && !error.inDoubt) throw error;
+      // Only the writes that were sent are in doubt.
+      const definite = error.inDoubt ? asDunlinError(error.cause) : error;
+      const sent = new Set(group.filter((task) => task.op !== "get" && task.fitsJson));
+      for (const task of tasks.slice(results.length)) {
+        results.push({ status: "rejected", reason: sent.has(task) ? error : definite });
+      }
+      break;
+    }
+  }
+  return results;
+}
+
+function taskOf(item: BatchItem): Task {
+  if (item.op !== "get") return new Mutation(item);
+  const key = keyBytes(item.key);
+  return { op: "get", key, size: key.length, fitsJson: true };
+}
+
+function* groups(tasks: Task[]): Generator<Task[]> {
+  let group: Task[] = [];
+  let size = 0;
+  for (const task of tasks) {
+    if (group.length === MAX_ITEMS || (size > 0 && size + task.size > MAX_BYTES)) {
+      yield group;
+      [group, size] = [[], 0];
+    }
+    group.push(task);
+    size += task.size;
+  }
+  if (group.length > 0) yield group;
+}
+
+async function runGroup(call: Call, group: Task[]): Promise<BatchResult[]> {
+  const items = group.map((task): Sent => ({ task }));
+  const together = items.filter(({ task }) => task.fitsJson);
+  const attempts = new Attempts(together.some(({ task }) => task.op !== "get"));
+  if (together.length > 0) await call.retry((node) => send(call, node, together), attempts);
+
+  const results: BatchResult[] = [];
+  const queue = items.entries();
+  const worker = async () => {
+    for (const [index, item] of queue) {
+      try {
+        results[index] = { status: "fulfilled", value: await finish(call, item, attempts.inDoubt) };
+      } catch (error) {
+        results[index] = { status: "rejected", reason: asDunlinError(error) };
+      }
+    }
+  };
+  await Promise.all(Array.from({ length: call.scope.session ? 1 : CONCURRENT_RETRIES }, worker));
+  return results;
+}
+
+/** Makes one attempt, and fills in the items' ids and results. */
+async function send(call: Call, node: URL, items: Sent[]): Promise<void> {
+  const { link, session } = call.scope;
+  const writes = items.filter(({ task }) => task.op !== "get");
+  if (writes.some(({ id }) => !id)) {
+    const estimate = await call.estimate(node);
+    for (const item of writes) item.id = link.clock.generate(estimate);
+  }
+  const json = items.map(({ task, id }) =>
+    task.op === "get"
+      ? toJson({ op: "get", key_base64: task.key.toString("base64") })
+      : task.json({ op: task.op, write_id: id?.text }),
+  );
+  const query = { consistency: call.level, elapsed_millis: writes[0]?.id?.elapsedMillis() };
+  const request = postJson(`${call.path("kv")}:batch`, `{"items":[${json.join()}]}`, query);
+  await call.send(node, request, async (response) => {
+    const maxBytes = Math.min(items.length * MAX_RESULT_BYTES, MAX_RESPONSE_BYTES);
+    const body = await response.json<JsonResults>("results", maxBytes).catch((error: unknown) => {
+      // The items are finished one by one instead.
+      if (response.isOversized && response.header("dunlin-clock")) return undefined;
+      throw error;
+    });
+    if (!body) return;
+    if (!Array.isArray(body.results) || body.results.length !== items.length)
+      throw response.foreign();
+    link.clock.observe(Number(body.clock));
+    if (session && body.session) session.token = body.session;
+    for (const [index, item] of items.entries()) item.result = body.results[index];
+  });
+}
+
+/** Returns an item's result, and sends the item alone if it has no final one. */
+async function finish(
+  call: Call,
+  { task, id, result }: Sent,
+  wasLost: boolean,
+): Promise<Entry | Written | null> {
+  if (result && !("code" in result)) {
+    return task.op === "get" ? { ...entryOf(result), key: task.key } : writtenOf(result);
+  }
+  // This also reads values that are too large for a batch.
+  if (task.op === "get") return result?.code === "NOT_FOUND" ? null : get(call, task.key);
+  const attempts = new Attempts(true, id !== undefined && (wasLost || !result));
+  if (!result) return write(call, task, attempts, id);
+  call.scope.link.clock.noteError(call.scope.keyspace, result.code);
+  const next = attempts.record(Failure.problem(result));
+  if (next === "fail") throw attempts.error();
+  return write(call, task, attempts, next === "same" ? id : undefined);
+}

@@ -1,0 +1,189 @@
+import { batch, type BatchItem, type BatchResult } from "./batch.js";
+import { keyBytes, PRINTABLE } from "./encoding.js";
+import { invalid } from "./errors.js";
+import { Call } from "./link/call.js";
+import { Link, type Scope, type SessionState } from "./link/link.js";
+import { settingsOf } from "./link/settings.js";
+import { Semaphore } from "./link/waiting.js";
+import { acquire, type Lock, type LockOptions } from "./lock.js";
+import { Mutation } from "./mutation.js";
+import { download, get, type Download } from "./read.js";
+import { scan, type ScanOptions } from "./scan.js";
+import type {
+  AppendOptions,
+  Bytes,
+  CallOptions,
+  ClientOptions,
+  Conditions,
+  Entry,
+  IncrOptions,
+  LevelOptions,
+  PutOptions,
+  Ttl,
+  Write,
+  Written,
+} from "./types.js";
+import { update, type UpdateOptions, type Updater } from "./update.js";
+import { upload } from "./upload.js";
+import { Watch, type WatchOptions } from "./watch.js";
+import { write } from "./write.js";
+
+/** The calls on one keyspace. They may run concurrently, and apply each write at most once. */
+export class Keyspace {
+  readonly #scope: Scope;
+
+  /** @internal */
+  constructor(scope: Scope) {
+    if (typeof scope.keyspace !== "string" || !/^[^/:]+$/.test(scope.keyspace)) {
+      throw invalid(`"${scope.keyspace}" is not a keyspace's name: see \`dunlin keyspace list\``);
+    }
+    this.#scope = scope;
+  }
+
+  /** Returns another keyspace, with the same connections and session. */
+  keyspace(name: string): Keyspace {
+    return new Keyspace({ ...this.#scope, keyspace: name });
+  }
+
+  /** Starts a session, or continues one from its `token`. */
+  session(token = "new"): Session {
+    if (!PRINTABLE.test(token)) throw invalid("the token is damaged: pass a session's `token`");
+    return new Session(this.#scope, { token, mutex: new Semaphore(1) });
+  }
+
+  /** Returns a key's entry, or `null` if it has no value. */
+  async get(key: Bytes, options: LevelOptions = {}): Promise<Entry | null> {
+    const checked = keyBytes(key);
+    return Call.run(this.#scope, options, (call) => get(call, checked));
+  }
+
+  /** Stores a value, and returns its version. */
+  async put(key: Bytes, value: Bytes, options: PutOptions & LevelOptions = {}): Promise<string> {
+    return (await this.#write({ op: "put", key, value }, options)).version;
+  }
+
+  /** Deletes a value. A missing key is not an error. */
+  async delete(key: Bytes, options: Conditions & LevelOptions = {}): Promise<void> {
+    await this.#write({ op: "delete", key }, options);
+  }
+
+  /**
+   * Adds to a counter, which starts at 0, and returns the sum. Returns `null` if the increment was
+   * applied, but its response was lost and the sum is no longer known.
+   */
+  async incr(
+    key: Bytes,
+    by: bigint | number = 1,
+    options: IncrOptions & CallOptions = {},
+  ): Promise<bigint | null> {
+    return (await this.#write({ op: "incr", key, by }, options)).number;
+  }
+
+  /** Appends to a value, up to 256 KiB in total, and returns its new version. */
+  async append(
+    key: Bytes,
+    value: Bytes,
+    options: AppendOptions & CallOptions = {},
+  ): Promise<string> {
+    return (await this.#write({ op: "append", key, value }, options)).version;
+  }
+
+  /** Sets a value's TTL, and returns its new version. Fails if the key has no value. */
+  async expire(key: Bytes, ttl: Ttl, options: Conditions & CallOptions = {}): Promise<string> {
+    return (await this.#write({ op: "expire", key, ttl }, options)).version;
+  }
+
+  /**
+   * Atomically replaces a value with `change(value)`, keeps its attributes, and returns the new
+   * value. `change` runs again after each conflict, until the timeout.
+   */
+  async update(key: Bytes, change: Updater, options: UpdateOptions = {}): Promise<Buffer | null> {
+    return update(this.#scope, keyBytes(key), change, options);
+  }
+
+  /**
+   * Runs any number of items, independently and in no particular order, and returns a result for
+   * each. Rejects only if nothing was applied. The timeout applies to each part of a split batch.
+   */
+  async batch<const Items extends readonly BatchItem[]>(
+    items: Items,
+    options: LevelOptions = {},
+  ): Promise<{ [Index in keyof Items]: BatchResult<Items[Index]> }> {
+    const results = await batch(this.#scope, items, options);
+    return results as { [Index in keyof Items]: BatchResult<Items[Index]> };
+  }
+
+  /** Yields entries in key order, and fetches pages as needed. A scan is not a snapshot. */
+  scan(options: ScanOptions = {}): AsyncGenerator<Entry, void> {
+    return scan(this.#scope, options);
+  }
+
+  /**
+   * Streams a value in bounded memory, closes `source`, and returns the version. The value appears
+   * whole or not at all. Above 256 KiB, it is sent only once.
+   */
+  async upload(
+    key: Bytes,
+    source: AsyncIterable<Bytes>,
+    options: Omit<PutOptions, "ifValue"> & LevelOptions = {},
+  ): Promise<string> {
+    return (await upload(this.#scope, key, source, options)).version;
+  }
+
+  /** Opens a value as a stream, or returns `null` if the key has no value. */
+  async download(key: Bytes, options: LevelOptions = {}): Promise<Download | null> {
+    const checked = keyBytes(key);
+    return Call.run(this.#scope, options, (call) => download(call, checked));
+  }
+
+  /** Watches a key or a prefix. Resolves once the watch covers all later writes. */
+  watch(options: WatchOptions): Promise<Watch> {
+    return Watch.start(this.#scope, options);
+  }
+
+  /** Acquires a lock, or returns `null` if it is still taken after `wait`. */
+  lock(name: string, options: LockOptions = {}): Promise<Lock | null> {
+    return acquire(this.#scope, name, options);
+  }
+
+  #write(item: Write, options: LevelOptions): Promise<Written> {
+    const mutation = new Mutation({ ...options, ...item });
+    return Call.run(this.#scope, options, (call) => write(call, mutation));
+  }
+}
+
+/** Reads its own writes at any node. Its calls run one at a time. */
+export class Session extends Keyspace {
+  readonly #state: SessionState;
+
+  /** @internal */
+  constructor(scope: Scope, session: SessionState) {
+    super({ ...scope, session });
+    this.#state = session;
+  }
+
+  /** Covers all finished calls. Pass it to `session` to continue in another process. */
+  get token(): string {
+    return this.#state.token;
+  }
+}
+
+/** A pool of connections to a cluster, which connects on first use. Share one per process. */
+export class Client extends Keyspace {
+  readonly #link: Link;
+
+  constructor(options: ClientOptions = {}) {
+    const link = new Link(settingsOf(options));
+    super({ link, keyspace: link.settings.keyspace });
+    this.#link = link;
+  }
+
+  /** Releases locks, ends watches, and cancels the calls in flight. */
+  close(): Promise<void> {
+    return this.#link.close();
+  }
+
+  [Symbol.asyncDispose](): Promise<void> {
+    return this.close();
+  }
+}

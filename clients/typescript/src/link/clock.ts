@@ -1,0 +1,76 @@
+import { randomBytes } from "node:crypto";
+
+const ESTIMATE_MICROS = 1_000_000;
+const SAMPLES = 3;
+const MAX_LEAD_MICROS = 20_000_000;
+
+export interface Hello {
+  time_micros: number;
+  basis: string;
+}
+
+export interface WriteId {
+  text: string;
+  elapsedMillis(): number;
+}
+
+/** The offset of cluster time from the monotonic clock. */
+export interface Estimate {
+  offset: number;
+  basis: string;
+  samples: number;
+  expiresAt: number;
+}
+
+/** Generates write ids from cluster time. All times are microseconds. */
+export class IdClock {
+  #floor = 0;
+  readonly #estimates = new Map<string, Estimate>();
+
+  constructor(private readonly now = () => Math.floor(performance.now() * 1000)) {}
+
+  /** Orders later ids after a time that a node has reported. */
+  observe(clock: number): void {
+    if (Number.isSafeInteger(clock)) this.#floor = Math.max(this.#floor, clock);
+  }
+
+  /** Returns the keyspace's estimate, unless it needs another `hello`. */
+  estimate(keyspace: string): Estimate | undefined {
+    const estimate = this.#valid(keyspace);
+    return estimate && estimate.samples >= SAMPLES ? estimate : undefined;
+  }
+
+  /** Adds a response to `hello`, with its `Dunlin-Clock`. */
+  sample(keyspace: string, hello: Hello, clock: number): Estimate {
+    const [now, old] = [this.now(), this.#valid(keyspace)];
+    const estimate = {
+      offset: Math.max(hello.time_micros - now, old?.offset ?? -Infinity),
+      basis: hello.basis,
+      samples: (old?.samples ?? 0) + 1,
+      expiresAt: old?.expiresAt ?? now + ESTIMATE_MICROS,
+    };
+    this.#estimates.set(keyspace, estimate);
+    if (this.#floor > hello.time_micros + MAX_LEAD_MICROS) this.#floor = 0;
+    this.observe(clock);
+    return estimate;
+  }
+
+  /** Discards the estimate if a write's error code blames it. */
+  noteError(keyspace: string, code: string): void {
+    if (code === "CLOCK_SKEW" || code === "OP_EXPIRED") this.#estimates.delete(keyspace);
+  }
+
+  generate({ offset, basis }: Estimate): WriteId {
+    const now = this.now();
+    this.#floor = Math.max(now + offset, this.#floor + 1);
+    return {
+      text: `${this.#floor}.${randomBytes(8).toString("hex")}.${basis}`,
+      elapsedMillis: () => Math.floor((this.now() - now) / 1000),
+    };
+  }
+
+  #valid(keyspace: string): Estimate | undefined {
+    const estimate = this.#estimates.get(keyspace);
+    return estimate && this.now() < estimate.expiresAt ? estimate : undefined;
+  }
+}

@@ -1,0 +1,162 @@
+import { bytes, entryOf, keyBytes, type JsonEntry } from "./encoding.js";
+import { cancelled, invalid } from "./errors.js";
+import { Call } from "./link/call.js";
+import { events, type ServerEvent } from "./link/events.js";
+import type { Scope } from "./link/link.js";
+import type { Response } from "./link/response.js";
+import { backoff, isTransient } from "./link/retry.js";
+import { onAbort, sleep } from "./link/waiting.js";
+import { get } from "./read.js";
+import type { Bytes, CallOptions, Entry, Level } from "./types.js";
+
+/** What to watch. The timeout limits the start, and the signal covers the whole watch. */
+export interface WatchOptions extends CallOptions {
+  /** Either this or `prefix` is required. */
+  key?: Bytes;
+  prefix?: Bytes;
+  /** Starts with a `reset` and all live keys, unless resuming. */
+  initial?: boolean;
+  /** Omits values and attributes. */
+  keysOnly?: boolean;
+  /** The `token` of an earlier watch. */
+  resume?: string;
+}
+
+/** A change. After a `reset`, discard all keys: the live ones follow. */
+export type Change =
+  ({ type: "put" } & Entry) | { type: "delete"; key: Buffer; version: string } | { type: "reset" };
+
+const HEARTBEAT = "1s";
+const SILENCE_MILLIS = 3500;
+
+interface Stream {
+  response: Response;
+  first: ServerEvent;
+  rest: AsyncIterator<ServerEvent, never>;
+}
+
+/** Changes, for `for await`. A watch resumes through outages, and closes when the loop ends. */
+export class Watch implements AsyncIterable<Change> {
+  readonly #scope: Scope;
+  readonly #options: WatchOptions;
+  readonly #closed = new AbortController();
+  #changes!: AsyncGenerator<Change, void>;
+  #token?: string;
+
+  private constructor(scope: Scope, options: WatchOptions) {
+    this.#scope = scope;
+    this.#options = { ...options };
+    this.#token = options.resume;
+    const close = () => this.close();
+    const unsubscribe = onAbort(options.signal, close);
+    scope.link.cleanups.add(close);
+    onAbort(this.#closed.signal, () => {
+      unsubscribe();
+      scope.link.cleanups.delete(close);
+    });
+  }
+
+  /** @internal */
+  static async start({ link, keyspace }: Scope, options: WatchOptions): Promise<Watch> {
+    if ((options.key === undefined) === (options.prefix === undefined)) {
+      throw invalid('a watch needs either { key } or { prefix }. The prefix "" matches all keys');
+    }
+    const watch = new Watch({ link, keyspace }, options);
+    try {
+      watch.#changes = watch.#follow(await watch.#connect());
+      return watch;
+    } catch (error) {
+      watch.close();
+      throw error;
+    }
+  }
+
+  /** Pass this as `resume` to continue after the last change that was delivered. */
+  get token(): string | undefined {
+    return this.#token;
+  }
+
+  /** Ends the watch, and any loop over it. */
+  close(): void {
+    this.#closed.abort(this.#options.signal?.reason);
+  }
+
+  [Symbol.dispose](): void {
+    this.close();
+  }
+
+  [Symbol.asyncIterator](): AsyncIterator<Change, void> {
+    return this.#changes;
+  }
+
+  #call(level?: Level, timeout = this.#options.timeout): Call {
+    return new Call(this.#scope, { level, timeout, signal: this.#closed.signal });
+  }
+
+  #connect(): Promise<Stream> {
+    const { key, prefix, initial, keysOnly } = this.#options;
+    const call = this.#call();
+    const path = call.path("watch", key === undefined ? key : keyBytes(key));
+    const query = {
+      prefix: prefix === undefined ? prefix : bytes("prefix", prefix),
+      initial,
+      keys_only: keysOnly,
+      resume: this.#token,
+      heartbeat: HEARTBEAT,
+    };
+    const read = async (response: Response) => {
+      const rest = events(response, SILENCE_MILLIS);
+      const timer = setTimeout(() => response.close(), call.left());
+      const { value: first } = await rest.next().finally(() => clearTimeout(timer));
+      if (first.name === "ready") this.#token = first.id ?? this.#token;
+      return { response, first, rest };
+    };
+    return call.retry((node) => call.send(node, { method: "GET", path, query }, read));
+  }
+
+  async *#follow(stream?: Stream): AsyncGenerator<Change, void> {
+    const { signal } = this.#closed;
+    const isOpen = () => !signal.aborted;
+    try {
+      for (let failures = 0; isOpen(); failures++) {
+        try {
+          stream ??= await this.#connect();
+          for (let event = stream.first; isOpen(); event = (await stream.rest.next()).value) {
+            const change = await this.#changeOf(event);
+            this.#token = event.id ?? this.#token;
+            if (event !== stream.first) failures = 0;
+            if (change) yield change;
+          }
+        } catch (error) {
+          if (!isOpen()) break;
+          if (!isTransient(error)) throw error;
+          stream?.response.close();
+          if (stream) this.#scope.link.avoid(stream.response.node);
+          stream = undefined;
+          await sleep(backoff(failures), signal);
+        }
+      }
+      if (this.#options.signal?.aborted) throw cancelled(this.#options.signal);
+    } finally {
+      this.close();
+    }
+  }
+
+  async #changeOf({ name, data }: ServerEvent): Promise<Change | null> {
+    if (name === "reset") return { type: name };
+    if (name !== "put" && name !== "delete") return null;
+    const json = data as JsonEntry;
+    const sent = entryOf(json);
+    if (name === "delete") return { type: name, key: sent.key, version: sent.version };
+    const entry = json.value_omitted && !this.#options.keysOnly ? await this.#fetch(sent) : sent;
+    // A missing value has expired, or its `delete` follows.
+    return entry && { type: name, ...entry };
+  }
+
+  /** Reads a large value. The replica that sent its event may be ahead of those of a read. */
+  async #fetch({ key, version }: Entry): Promise<Entry | null> {
+    const entry = await get(this.#call(), key);
+    if (entry && entry.version >= version) return entry;
+    return get(this.#call("all", 2000), key).catch(() => get(this.#call("quorum"), key));
+  }
+}

@@ -1,0 +1,89 @@
+import assert from "node:assert/strict";
+import { Readable } from "node:stream";
+import { buffer } from "node:stream/consumers";
+import { test } from "node:test";
+import { Cluster } from "../src/testing/index.js";
+
+test("a missing binary names the way out", async () => {
+  await assert.rejects(Cluster.start({ program: "./no-such-dunlin" }), /DUNLIN_PROGRAM/);
+});
+
+test("a cluster", { timeout: 120_000 }, async (t) => {
+  const cluster = await Cluster.start();
+  t.after(() => cluster.close());
+  const db = cluster.client({ timeout: 30_000 });
+  const large = Buffer.alloc(1 << 20, "large");
+
+  await t.test("counts once despite lost replies, in 64 bits", async () => {
+    await cluster.faults.inject({ fault: "lose-reply", only: "writes", count: 2 });
+    await db.incr("visits", 2n ** 62n);
+    await cluster.faults.heal();
+    assert.equal(await db.incr("visits"), 2n ** 62n + 1n);
+  });
+
+  await t.test("rejects a misspelled condition", async () => {
+    const options: object = { if_absent: true };
+    await assert.rejects(db.put("visits", "0", options), /no option `if_absent`/);
+  });
+
+  await t.test("queues more calls than a node has connections", async () => {
+    const entries = await Promise.all(Array.from({ length: 1200 }, () => db.get("missing")));
+    assert.deepEqual(new Set(entries), new Set([null]));
+  });
+
+  await t.test("pipes a download into an upload of the same session", async () => {
+    const session = db.session();
+    await session.put("original", large);
+    const original = await session.download("original");
+    assert.ok(original);
+    await session.upload("copy", original.body);
+    const copy = await session.download("copy");
+    assert.ok(copy && large.equals(await buffer(copy.body)));
+  });
+
+  await t.test("stores nothing from a source that fails or hangs", async () => {
+    function* failing() {
+      yield large;
+      throw new Error("disk error");
+    }
+    const failed = db.upload("partial", Readable.from(failing()));
+    await assert.rejects(failed, { code: "LOCAL", inDoubt: false });
+    const hanging = new Readable({ read: () => undefined });
+    hanging.push(large);
+    const aborted = db.upload("partial", hanging, { signal: AbortSignal.timeout(200) });
+    await assert.rejects(aborted, { code: "CANCELLED", inDoubt: false });
+    assert.ok(hanging.destroyed);
+    assert.equal(await db.get("partial"), null);
+  });
+
+  await t.test("resumes a watch from its token", async () => {
+    const first = await db.watch({ key: "watched" });
+    first.close();
+    await db.put("watched", large);
+    const second = await db.watch({ key: "watched", resume: first.token });
+    const { value: change } = await second[Symbol.asyncIterator]().next();
+    assert.ok(change?.type === "put" && large.equals(change.value));
+  });
+
+  await t.test("releases the locks and ends the watches of a closed client", async () => {
+    const other = cluster.client();
+    const lock = await other.lock("report");
+    const next = (await other.watch({ key: "idle" }))[Symbol.asyncIterator]().next();
+    assert.equal(await db.lock("report"), null);
+    await other.close();
+    assert.ok(lock?.signal.aborted);
+    assert.ok((await next).done);
+    await assert.rejects(other.get("visits"), { code: "CANCELLED" });
+    const successor = await db.lock("report");
+    assert.ok(successor && successor.token > lock.token);
+    await successor.release();
+  });
+
+  await t.test("leaves no process behind, even a paused one", async () => {
+    const state = (await (await fetch(cluster.faults.url)).json()) as { nodes: { pid: number }[] };
+    assert.equal(state.nodes.length, 3);
+    await cluster.faults.inject({ fault: "pause", nodes: [3] });
+    await cluster.close();
+    for (const { pid } of state.nodes) assert.throws(() => process.kill(pid, 0), { code: "ESRCH" });
+  });
+});
