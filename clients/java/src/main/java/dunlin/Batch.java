@@ -1,0 +1,180 @@
+package dunlin;
+
+import com.google.gson.JsonArray;
+import com.google.gson.JsonObject;
+import java.util.ArrayList;
+import java.util.Collections;
+import java.util.Comparator;
+import java.util.List;
+import java.util.Optional;
+
+/** The items of one batch request. Each keeps its own id and doubt across attempts. */
+final class Batch {
+  private static final int MAX_ITEMS = 1000;
+  private static final int MAX_BYTES = 4 << 20;
+
+  /** A value of 1 MiB with every byte escaped, and its attributes. */
+  private static final long MAX_READ_BYTES = 7 << 20;
+
+  private static final class Item {
+    final Op op;
+    String id;
+    boolean inDoubt;
+    Failure failure;
+    Result result;
+
+    Item(Op op) {
+      this.op = op;
+    }
+  }
+
+  private final Scope scope;
+  private final List<Item> items;
+  private List<Item> pending;
+  private long generatedAt;
+  private boolean answered;
+
+  private Batch(Scope scope, List<Op> ops) {
+    this.scope = scope;
+    items = ops.stream().map(Item::new).toList();
+    pending = items.stream().filter(it -> it.op.fitsJson()).toList();
+  }
+
+  static List<Result> run(Scope scope, List<Op> ops) {
+    List<Result> results = new ArrayList<>();
+    while (results.size() < ops.size()) {
+      int end = results.size();
+      long bytes = 0;
+      while (end < ops.size() && end - results.size() < MAX_ITEMS && bytes < MAX_BYTES) {
+        bytes += ops.get(end++).jsonBytes();
+      }
+      var batch = new Batch(scope, ops.subList(results.size(), end));
+      Result unsent = batch.send();
+      for (Item item : batch.items) {
+        results.add(
+            item.result != null ? item.result : unsent != null ? unsent : batch.sendAlone(item.op));
+      }
+      if (unsent != null) {
+        results.addAll(Collections.nCopies(ops.size() - end, unsent));
+      }
+    }
+    return List.copyOf(results);
+  }
+
+  /** Returns the result for all unsent items if the whole request failed, and otherwise null. */
+  private Result send() {
+    var call = new Call(scope);
+    try {
+      if (!pending.isEmpty()) {
+        call.run(this::attempt);
+      }
+      return null;
+    } catch (DunlinException e) {
+      Failure last = call.failure();
+      if (last == null) {
+        return new Result.Failed(e);
+      }
+      for (Item item : pending) {
+        Failure failure =
+            item.failure == null || last.next == Failure.Next.FAIL ? last : item.failure;
+        item.result = new Result.Failed(failure.toException(item.inDoubt));
+      }
+      return answered ? null : new Result.Failed(last.toException(false));
+    }
+  }
+
+  private Void attempt(Call call) throws Failure {
+    Request request = request(call);
+    long limit =
+        pending.stream()
+            .mapToLong(it -> it.op.isWrite() ? Response.SMALL_JSON_BYTES : MAX_READ_BYTES)
+            .sum();
+    Json json;
+    try {
+      json = call.json(request, limit);
+    } catch (Failure failure) {
+      pending.forEach(it -> it.inDoubt |= it.op.isWrite() && failure.inDoubt);
+      throw failure;
+    }
+    List<Json> results = json.list("results");
+    if (results.size() != pending.size()) {
+      throw Failure.foreign("the wrong number of results");
+    }
+    answered = true;
+    if (json.has("clock")) {
+      scope.transport().clock.observe(json.number("clock"));
+    }
+    if (scope.session() != null && json.has("session")) {
+      scope.session().advance(json.text("session"));
+    }
+    List<Item> again = new ArrayList<>();
+    for (int i = 0; i < results.size(); i++) {
+      if (needsRetry(pending.get(i), results.get(i))) {
+        again.add(pending.get(i));
+      }
+    }
+    pending = again;
+    if (again.isEmpty()) {
+      return null;
+    }
+    // The call fails fast only if every item would.
+    Item worst =
+        Collections.max(again, Comparator.comparing(it -> it.inDoubt || !it.failure.failFast));
+    worst.failure.inDoubt = worst.inDoubt;
+    throw worst.failure;
+  }
+
+  private Request request(Call call) throws Failure {
+    List<Item> writes = pending.stream().filter(it -> it.op.isWrite()).toList();
+    if (!writes.isEmpty() && writes.get(0).id == null) {
+      var estimate = call.estimate();
+      generatedAt = Time.now();
+      writes.forEach(it -> it.id = scope.transport().clock.next(estimate));
+    }
+    var array = new JsonArray();
+    for (Item item : pending) {
+      JsonObject json = item.op.toJson();
+      json.addProperty("op", item.op.name);
+      if (item.id != null) {
+        json.addProperty("write_id", item.id);
+      }
+      array.add(json);
+    }
+    var body = new JsonObject();
+    body.add("items", array);
+    Request request = Request.post(scope.path("kv") + ":batch", body);
+    request.write = !writes.isEmpty();
+    return request.param("elapsed_millis", request.write ? Time.now() - generatedAt : null);
+  }
+
+  /** Records an item's answer. An item with neither a result nor a retry is sent alone. */
+  private boolean needsRetry(Item item, Json json) throws Failure {
+    boolean write = item.op.isWrite();
+    if (!json.has("code")) {
+      item.result =
+          write
+              ? Result.Written.parse(json)
+              : new Result.Read(Optional.of(Entry.parse(item.op.key, json)));
+      return false;
+    }
+    Failure failure = Failure.problem(json, write);
+    scope.transport().clock.onError(scope.keyspace(), failure.code);
+    item.failure = failure;
+    item.inDoubt = failure.leavesDoubt(item.inDoubt);
+    boolean tooLargeForBatch = !write && failure.code.equals("INVALID_ARGUMENT");
+    if (!write && failure.code.equals("NOT_FOUND")) {
+      item.result = new Result.Read(Optional.empty());
+    } else if (failure.next == Failure.Next.FAIL && !tooLargeForBatch) {
+      item.result = new Result.Failed(failure.toException(item.inDoubt));
+    }
+    return failure.next == Failure.Next.SAME_ID;
+  }
+
+  private Result sendAlone(Op op) {
+    try {
+      return op.isWrite() ? Writes.write(scope, op) : new Result.Read(Reads.get(scope, op.key));
+    } catch (DunlinException e) {
+      return new Result.Failed(e);
+    }
+  }
+}

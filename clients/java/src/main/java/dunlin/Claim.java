@@ -1,0 +1,138 @@
+package dunlin;
+
+import com.google.gson.JsonObject;
+import java.util.Map;
+import java.util.UUID;
+
+/** The requests of one holder of a lock. */
+final class Claim {
+  private static final long MAX_WAIT_MILLIS = 60_000;
+  private static final long ABANDON_MILLIS = 1000;
+
+  final Scope scope;
+  final long leaseMillis;
+  private final String name;
+  private final String holder = UUID.randomUUID().toString();
+  private String token;
+  private long sentAt;
+  private boolean mayBeGranted;
+
+  Claim(Scope scope, String name, long leaseMillis) {
+    this.scope = scope.bare();
+    this.name = Bytes.of(name).toString();
+    this.leaseMillis = leaseMillis;
+  }
+
+  String token() {
+    return token;
+  }
+
+  /** Returns the end of the lease that the last request began, allowing for clock drift. */
+  long validUntil() {
+    return sentAt + leaseMillis * 98 / 100;
+  }
+
+  /** Returns false if the lock is still taken at the deadline, or was lost at once. */
+  boolean acquire(long deadline) {
+    boolean held = false;
+    try {
+      // The first request does not wait, so that it leaves a frozen node quickly.
+      request(0, deadline);
+      while (token == null && Time.now() < deadline) {
+        // Only a wait longer than the lease takes over from a crashed holder.
+        request(Math.min(2 * leaseMillis + 1000, MAX_WAIT_MILLIS), deadline);
+      }
+      held =
+          token != null
+              && (validUntil() - Time.now() >= leaseMillis / 2
+                  || renew(scope.timeoutMillis()) && Time.now() < validUntil());
+      return held;
+    } finally {
+      if (!held && (mayBeGranted || token != null)) {
+        release(Math.min(ABANDON_MILLIS, scope.timeoutMillis()));
+      }
+    }
+  }
+
+  private void request(long waitMillis, long deadline) {
+    long until = Math.max(Time.now(), Math.min(deadline, Time.now() + waitMillis));
+    token =
+        scope
+            .withTimeout(scope.timeoutMillis() + until - Time.now())
+            .call(
+                call -> {
+                  sentAt = Time.now();
+                  long wait = Math.max(0, until - sentAt);
+                  Request request =
+                      post(
+                          "acquire",
+                          Map.of(
+                              "holder", holder, "lease", leaseMillis + "ms", "wait", wait + "ms"));
+                  request.holdMillis = wait;
+                  try {
+                    return call.json(request, Response.SMALL_JSON_BYTES).text("token");
+                  } catch (Failure failure) {
+                    if (failure.code.equals("PRECONDITION_FAILED")) {
+                      return null;
+                    }
+                    mayBeGranted = true;
+                    throw failure;
+                  }
+                });
+  }
+
+  /** Returns false if the lock is lost. */
+  boolean renew(long timeoutMillis) {
+    try {
+      sentAt = send(post("renew", Map.of("token", token)), timeoutMillis);
+      return true;
+    } catch (DunlinException e) {
+      if (e.conditionFailed()) {
+        return false;
+      }
+      throw e;
+    }
+  }
+
+  /** Releases the lock even on an interrupted thread. After a failure, the lease runs out. */
+  void release(long timeoutMillis) {
+    boolean interrupted = Thread.interrupted();
+    try {
+      send(
+          post("release", token == null ? Map.of("holder", holder) : Map.of("token", token)),
+          timeoutMillis);
+    } catch (DunlinException e) {
+      var level = token == null ? System.Logger.Level.DEBUG : System.Logger.Level.WARNING;
+      System.getLogger("dunlin")
+          .log(level, "cannot release the lock {0}: {1}", name, e.getMessage());
+    } finally {
+      if (interrupted) {
+        Thread.currentThread().interrupt();
+      }
+    }
+  }
+
+  /** Returns when the successful attempt began. */
+  private long send(Request request, long timeoutMillis) {
+    return scope
+        .withTimeout(timeoutMillis)
+        .call(
+            call -> {
+              long start = Time.now();
+              try (Response response = call.send(request)) {
+                if (response.status != 204) {
+                  throw Failure.foreign("status " + response.status);
+                }
+                response.bytes(0);
+                return start;
+              }
+            });
+  }
+
+  private Request post(String action, Map<String, String> fields) {
+    var json = new JsonObject();
+    json.addProperty("name", name);
+    fields.forEach(json::addProperty);
+    return Request.post(scope.path("locks") + ":" + action, json);
+  }
+}

@@ -1,0 +1,129 @@
+package dunlin;
+
+import java.io.IOException;
+import java.net.ConnectException;
+import java.net.http.HttpConnectTimeoutException;
+import java.net.http.HttpTimeoutException;
+import java.security.cert.CertificateException;
+import javax.net.ssl.SSLException;
+import javax.net.ssl.SSLHandshakeException;
+
+/** Why one attempt failed: a row of the table in docs/reference/clients.md. */
+final class Failure extends Exception {
+  private static final long serialVersionUID = 1;
+
+  /** What follows an attempt. */
+  enum Next {
+    SAME_ID,
+    NEW_ID,
+    FAIL
+  }
+
+  final String code;
+  final Next next;
+  boolean inDoubt;
+
+  /** No attempt with this id has taken effect, or ever will. */
+  boolean settled;
+
+  boolean responded;
+
+  /** Later calls should start at another node. */
+  boolean unhealthy;
+
+  /** Backing off is pointless if all nodes that respond fail like this. */
+  boolean failFast;
+
+  Failure(String code, String detail, Next next, Throwable cause) {
+    super(detail, cause, false, false);
+    this.code = code;
+    this.next = next;
+  }
+
+  /** Classifies a missing or incomplete response. {@code write} says whether one may have left. */
+  static Failure network(String node, Throwable error, boolean write) {
+    boolean unsent = false;
+    boolean rejected = false;
+    for (Throwable cause = error; cause != null; cause = cause.getCause()) {
+      String message = String.valueOf(cause.getMessage());
+      boolean handshake = cause instanceof SSLHandshakeException;
+      unsent |=
+          handshake
+              || cause instanceof ConnectException
+              || cause instanceof HttpConnectTimeoutException;
+      // Only the message tells a rejection from a connection that broke during the handshake.
+      rejected |=
+          cause instanceof CertificateException
+              || handshake && message.contains("fatal alert")
+              || cause instanceof SSLException && message.contains("plaintext connection");
+    }
+    String code = !unsent && error instanceof HttpTimeoutException ? "READ_TIMEOUT" : "CONNECT";
+    String advice =
+        rejected
+            ? "check the URL, the CA and the client certificate"
+            : "check the URL, and that the node is running";
+    String detail = "no complete response from " + node + " (" + error + "): " + advice;
+    var failure = new Failure(rejected ? "UNAUTHENTICATED" : code, detail, Next.SAME_ID, error);
+    failure.inDoubt = write && !unsent && !rejected;
+    failure.unhealthy = true;
+    failure.responded = rejected;
+    failure.failFast = rejected;
+    return failure;
+  }
+
+  /** Classifies an error status that is not Dunlin's. */
+  static Failure status(String node, int status, boolean write) {
+    return status >= 500 || status == 408 || status == 499
+        ? network(node, new IOException("status " + status + " from a proxy"), write)
+        : foreign("status " + status);
+  }
+
+  static Failure foreign(String what) {
+    String detail = "the response has " + what + ", and is not Dunlin's: check the URL and proxy";
+    return new Failure("BAD_FRAME", detail, Next.FAIL, null);
+  }
+
+  /** Classifies a node's error. */
+  static Failure problem(Json json, boolean write) throws Failure {
+    String code = json.text("code");
+    boolean old = code.equals("INVALID_ARGUMENT") && !json.has("in_doubt");
+    Next next =
+        switch (json.text("retry", "")) {
+          case "same" -> Next.SAME_ID;
+          case "new" -> Next.NEW_ID;
+          default -> Next.FAIL;
+        };
+    var failure =
+        old
+            ? new Failure(
+                code, "the node is too old: upgrade it to 0.1.2 or later", Next.SAME_ID, null)
+            : new Failure(code, json.text("detail"), next, null);
+    failure.inDoubt = write && json.flag("in_doubt");
+    failure.settled = write && json.flag("settled");
+    failure.responded = true;
+    failure.unhealthy = old || json.number("status") >= 500;
+    failure.failFast = old || code.equals("UNAVAILABLE");
+    return failure;
+  }
+
+  /** Reports an interrupt, and restores the thread's interrupt status. */
+  static Failure cancelled(boolean inDoubt) {
+    Thread.currentThread().interrupt();
+    var failure = new Failure("CANCELLED", "the thread was interrupted", Next.FAIL, null);
+    failure.inDoubt = inDoubt;
+    return failure;
+  }
+
+  /** Returns whether a write is in doubt after this attempt. */
+  boolean leavesDoubt(boolean before) {
+    return !settled && (before || inDoubt);
+  }
+
+  DunlinException toException(boolean callInDoubt) {
+    var error = new DunlinException(code, getMessage(), getCause());
+    String detail = "the write may have been applied, so read the key before you repeat it: ";
+    return callInDoubt
+        ? new DunlinException("OUTCOME_UNKNOWN", detail + getMessage(), error)
+        : error;
+  }
+}

@@ -1,0 +1,100 @@
+package dunlin;
+
+import com.google.gson.JsonObject;
+import java.util.Objects;
+import java.util.Set;
+import java.util.stream.Collectors;
+import java.util.stream.Stream;
+
+/** An immutable item of a {@link Keyspace#batch}. */
+public final class Op {
+  private static final Set<String> PUT = conditionsAnd("ttl", "expires_at_millis", "attributes");
+  private static final Set<String> DELETE = conditionsAnd();
+  private static final Set<String> INCR = conditionsAnd("ttl", "ttl_if_new", "min", "max");
+  private static final Set<String> APPEND = conditionsAnd("ttl", "ttl_if_new");
+  private static final Set<String> EXPIRE = conditionsAnd("ttl");
+
+  final String name;
+  final Bytes key;
+  final Bytes value;
+  final Json options;
+
+  private Op(String name, Bytes key, Bytes value, Set<String> allowed, Option... given) {
+    this.name = name;
+    this.key = key.checkKey();
+    this.value = value;
+    options = new Json(Option.collect(name, allowed, given));
+    if (options.text("attributes", "").isEmpty()) {
+      options.fields().remove("attributes");
+    }
+  }
+
+  private static Set<String> conditionsAnd(String... others) {
+    var conditions = Stream.of("if_version", "if_value_base64", "if_absent", "if_present");
+    return Stream.concat(conditions, Stream.of(others)).collect(Collectors.toSet());
+  }
+
+  /** Reads a key. */
+  public static Op get(Bytes key) {
+    return new Op("get", key, null, Set.of());
+  }
+
+  /** Stores a value. */
+  public static Op put(Bytes key, Bytes value, Option... options) {
+    var op = new Op("put", key, Objects.requireNonNull(value, "value"), PUT, options);
+    if (op.options.has("if_value_base64") && !op.fitsJson()) {
+      throw DunlinException.invalid(
+          "ifValue excludes attributes, and values over 256 KiB: use ifVersion");
+    }
+    return op;
+  }
+
+  /** Deletes a key. */
+  public static Op delete(Bytes key, Option... options) {
+    return new Op("delete", key, null, DELETE, options);
+  }
+
+  /** Adds to a decimal number. */
+  public static Op increment(Bytes key, long by, Option... options) {
+    var op = new Op("incr", key, null, INCR, options);
+    op.options.fields().addProperty("by", by);
+    return op;
+  }
+
+  /** Appends to a value. */
+  public static Op append(Bytes key, Bytes value, Option... options) {
+    return new Op("append", key, Objects.requireNonNull(value, "value"), APPEND, options);
+  }
+
+  /** Changes the expiry to that of {@link Option#ttl} or {@link Option#noTtl}. */
+  public static Op expire(Bytes key, Option... options) {
+    var op = new Op("expire", key, null, EXPIRE, options);
+    if (!op.options.has("ttl")) {
+      throw DunlinException.invalid("expire needs Option.ttl or Option.noTtl");
+    }
+    return op;
+  }
+
+  boolean isWrite() {
+    return !name.equals("get");
+  }
+
+  boolean fitsJson() {
+    return !options.has("attributes") && (value == null || value.length() <= Request.SMALL_BYTES);
+  }
+
+  /** Returns an upper bound on the size in a batch. */
+  long jsonBytes() {
+    long raw = key.length() + (value == null ? 0L : value.length());
+    return 512 + raw * 4 / 3 + options.text("if_value_base64", "").length();
+  }
+
+  JsonObject toJson() {
+    JsonObject json = options.fields().deepCopy();
+    json.addProperty("key_base64", key.base64());
+    if (value != null) {
+      json.addProperty("value_base64", value.base64());
+    }
+    return json;
+  }
+}

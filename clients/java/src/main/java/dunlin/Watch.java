@@ -1,0 +1,182 @@
+package dunlin;
+
+import static java.util.concurrent.TimeUnit.MILLISECONDS;
+
+import java.time.Duration;
+import java.util.Optional;
+import java.util.concurrent.BlockingQueue;
+import java.util.concurrent.LinkedBlockingQueue;
+import java.util.concurrent.Semaphore;
+import java.util.stream.Stream;
+
+/**
+ * Delivers changes until it is closed or fails permanently. A background thread resumes at another
+ * node after errors and silence. Any thread may close it.
+ */
+public final class Watch implements AutoCloseable {
+  private static final int READ_AHEAD = 4;
+  private static final int FETCH_ROUNDS = 7;
+
+  private final Scope scope;
+  private final Thread reader = new Thread(this::follow, "dunlin-watch");
+  private final Semaphore capacity = new Semaphore(READ_AHEAD);
+
+  /** An empty element marks the end. */
+  private final BlockingQueue<Optional<Change>> changes = new LinkedBlockingQueue<>();
+
+  private volatile boolean closed;
+  private volatile RuntimeException error;
+  private Watched position;
+  private Call call;
+  private Response response;
+
+  Watch(Scope scope, Watched watched) {
+    this.scope = scope.bare();
+    position = watched;
+    connect();
+    scope.transport().register(this, this::close);
+    reader.setDaemon(true);
+    reader.start();
+  }
+
+  /** Waits for the next change. Returns nothing once the watch is closed. */
+  public Optional<Change> next() {
+    return next(Time.FOREVER);
+  }
+
+  /** Like {@link #next()}, but also returns nothing after this time. */
+  public Optional<Change> next(Duration wait) {
+    Optional<Change> change;
+    try {
+      change = changes.poll(Time.millis("the wait", wait), MILLISECONDS);
+    } catch (InterruptedException e) {
+      throw Failure.cancelled(false).toException(false);
+    }
+    if (change == null) {
+      return Optional.empty();
+    }
+    if (change.isPresent()) {
+      capacity.release();
+    } else {
+      changes.add(change);
+      if (!closed) {
+        throw error != null ? error : new IllegalStateException("the watch's thread died");
+      }
+    }
+    return closed ? Optional.empty() : change;
+  }
+
+  /** Returns the changes as a blocking stream, which ends when the watch is closed. */
+  public Stream<Change> stream() {
+    return Stream.generate(this::next).takeWhile(Optional::isPresent).map(Optional::get);
+  }
+
+  @Override
+  public void close() {
+    closed = true;
+    reader.interrupt();
+  }
+
+  private void connect() {
+    call = new Call(scope);
+    response =
+        call.run(
+            attempt -> {
+              Response opened = attempt.send(position.request(scope));
+              try {
+                if (!opened.header("content-type").startsWith("text/event-stream")) {
+                  throw Failure.foreign("no events");
+                }
+                Event first = Event.read(opened);
+                if (!first.name().equals("ready") || first.id() == null) {
+                  throw Failure.foreign("no ready event");
+                }
+                position = position.resume(first.id());
+                return opened;
+              } catch (Failure failure) {
+                opened.close();
+                throw failure;
+              }
+            });
+  }
+
+  private void follow() {
+    try {
+      while (!closed) {
+        try {
+          deliver(Event.read(response));
+        } catch (Failure failure) {
+          response.close();
+          call.blame(failure);
+          reconnect(failure);
+        }
+      }
+    } catch (RuntimeException e) {
+      error = e;
+    } finally {
+      response.close();
+      scope.transport().unregister(this);
+      changes.add(Optional.empty());
+    }
+  }
+
+  private void reconnect(Failure first) {
+    Failure failure = first;
+    for (int round = 3; failure.next != Failure.Next.FAIL; round++) {
+      Time.sleep(Time.backoff(round));
+      try {
+        connect();
+        return;
+      } catch (DunlinException e) {
+        failure = Optional.ofNullable(call.failure()).orElseThrow(() -> e);
+      }
+    }
+    throw failure.toException(false);
+  }
+
+  private void deliver(Event event) throws Failure {
+    Json data = event.data();
+    Change change =
+        switch (event.name()) {
+          case "put" -> entry(data).map(it -> new Change.Put(it, event.id())).orElse(null);
+          case "delete" ->
+              new Change.Delete(data.bytes("key"), data.text("version", ""), event.id());
+          case "reset" -> new Change.Reset(event.id());
+          case "progress" -> new Change.Progress(event.id());
+          default -> null;
+        };
+    if (change != null) {
+      try {
+        capacity.acquire();
+      } catch (InterruptedException e) {
+        throw Failure.cancelled(false);
+      }
+      changes.add(Optional.of(change));
+    }
+    if (event.id() != null) {
+      position = position.resume(event.id());
+    }
+  }
+
+  /** Returns a put's entry, or nothing if its value was omitted and is gone by now. */
+  private Optional<Entry> entry(Json data) throws Failure {
+    Entry listed = Entry.parse(data.bytes("key"), data);
+    if (!data.flag("value_omitted")) {
+      return Optional.of(listed);
+    }
+    try {
+      // An event comes from one replica, so it can be ahead of a quorum.
+      for (int round = 0; ; round++) {
+        var found = Reads.get(scope.withLevel(Level.QUORUM.name()), listed.key());
+        if (round == FETCH_ROUNDS
+            || found.map(Entry::version).orElse("").compareTo(listed.version()) >= 0) {
+          return found;
+        }
+        Time.sleep(Time.backoff(round));
+      }
+    } catch (DunlinException e) {
+      // Resuming repeats the event, or fails if access is gone.
+      throw new Failure(e.code(), e.getMessage(), Failure.Next.SAME_ID, e);
+    }
+  }
+}

@@ -1,0 +1,76 @@
+package dunlin;
+
+import java.io.InputStream;
+import java.util.OptionalLong;
+
+/** Writes of one key. */
+final class Writes {
+  private Writes() {}
+
+  static Result.Written write(Scope scope, Op op) {
+    if (op.name.equals("put") && !op.options.has("if_value_base64")) {
+      Request request = put(scope, "PUT", op);
+      return new Result.Written(
+          scope.call(call -> store(call, call.identify(request))), OptionalLong.empty());
+    }
+    Request request = Request.post(scope.path("kv") + ":" + op.name, op.toJson());
+    request.write = true;
+    return scope.call(
+        call -> Result.Written.parse(call.json(call.identify(request), Response.SMALL_JSON_BYTES)));
+  }
+
+  static String upload(Scope scope, Bytes key, InputStream source, Option... options) {
+    byte[] start;
+    try {
+      start = Upload.read(source, Request.SMALL_BYTES + 1);
+    } catch (Failure failure) {
+      throw failure.toException(false);
+    }
+    Op op = Op.put(key, new Bytes(start), options);
+    if (start.length <= Request.SMALL_BYTES) {
+      return write(scope, op).version();
+    }
+    // Proxies do not resend a POST.
+    Request request = put(scope, "POST", op);
+    request.source = source;
+    return scope.call(
+        call -> {
+          call.hello();
+          try {
+            return store(call, request);
+          } catch (Failure failure) {
+            call.blame(failure);
+            throw failure.toException(failure.inDoubt);
+          }
+        });
+  }
+
+  private static Request put(Scope scope, String method, Op op) {
+    var request = new Request(method, scope.path("kv", op.key));
+    Json options = op.options;
+    request.write = true;
+    request.body = op.value.array;
+    request.param("ttl", options.text("ttl", null));
+    request.param("expires_at_millis", options.text("expires_at_millis", null));
+    if (options.has("if_version")) {
+      request.headers.put("If-Match", '"' + options.text("if_version", "") + '"');
+    } else if (options.has("if_present")) {
+      request.headers.put("If-Match", "*");
+    }
+    if (options.has("if_absent")) {
+      request.headers.put("If-None-Match", "*");
+    }
+    if (options.has("attributes")) {
+      request.headers.put(Attributes.EXACT, options.text("attributes", ""));
+    }
+    return request;
+  }
+
+  private static String store(Call call, Request request) throws Failure {
+    try (Response response = call.send(request)) {
+      // Only a response that was read to its end returns its connection to the pool.
+      response.bytes(Response.SMALL_JSON_BYTES);
+      return response.version();
+    }
+  }
+}

@@ -1,0 +1,119 @@
+package dunlin;
+
+import static org.junit.jupiter.api.Assertions.assertEquals;
+import static org.junit.jupiter.api.Assertions.assertFalse;
+import static org.junit.jupiter.api.Assertions.assertThrows;
+import static org.junit.jupiter.api.Assertions.assertTrue;
+
+import dunlin.testing.Cluster;
+import java.io.ByteArrayInputStream;
+import java.io.IOException;
+import java.io.InputStream;
+import java.io.SequenceInputStream;
+import java.time.Duration;
+import java.util.List;
+import java.util.Map;
+import org.junit.jupiter.api.AfterAll;
+import org.junit.jupiter.api.BeforeAll;
+import org.junit.jupiter.api.Test;
+import org.junit.jupiter.api.Timeout;
+import org.junit.jupiter.api.function.Executable;
+
+@Timeout(120)
+class ClusterTest {
+  private static Cluster cluster;
+  private static Dunlin db;
+
+  @BeforeAll
+  static void start() throws Exception {
+    cluster = Cluster.start();
+    db = cluster.client();
+  }
+
+  @AfterAll
+  static void leavesNoProcess() throws Exception {
+    var processes = ProcessHandle.current().descendants().toList();
+    db.close();
+    cluster.inject("pause", Map.of("nodes", List.of(2)));
+    cluster.close();
+    assertEquals(List.of(), processes.stream().filter(ProcessHandle::isAlive).toList());
+  }
+
+  private static void assertCode(String code, Executable call) {
+    var error = assertThrows(DunlinException.class, call);
+    assertEquals(code, error.code(), error.getMessage());
+  }
+
+  @Test
+  void incrementsOnceDespiteLostReplies() throws Exception {
+    cluster.inject("lose-reply", Map.of("only", "writes", "count", 2));
+    db.increment("visits", 5);
+    cluster.heal();
+    assertEquals("5", db.get("visits").orElseThrow().text());
+  }
+
+  @Test
+  void interruptCancelsButStillReleases() {
+    Duration lease = Duration.ofMinutes(1);
+    try (Lock lock = db.lock("interrupted", lease)) {
+      Thread.currentThread().interrupt();
+      assertCode("CANCELLED", () -> db.put("never", lock.token()));
+    }
+    assertTrue(Thread.interrupted());
+    assertTrue(db.get("never").isEmpty());
+    assertTrue(db.tryLock("interrupted", lease, Duration.ZERO).isPresent());
+  }
+
+  @Test
+  void reportsLostLock() throws Exception {
+    try (Lock lock = db.lock("broken", Duration.ofSeconds(2))) {
+      db.withLevel(Level.SERIAL).delete("lock:broken");
+      assertEquals("LOCK_LOST", lock.onLoss().get().code());
+      assertFalse(lock.isHeld());
+    }
+  }
+
+  @Test
+  void closingEndsWatchesAndCalls() {
+    Dunlin own = cluster.client();
+    Watch watch = own.watch(Watched.key(Bytes.of("quiet")));
+    own.close();
+    assertTrue(watch.next().isEmpty());
+    assertCode("LOCAL", () -> own.get("quiet"));
+  }
+
+  @Test
+  void failedSourceStoresNothing() throws IOException {
+    InputStream broken = InputStream.nullInputStream();
+    broken.close();
+    var source = new SequenceInputStream(new ByteArrayInputStream(new byte[1 << 20]), broken);
+    assertCode("LOCAL", () -> db.upload(Bytes.of("partial"), source));
+    assertTrue(db.get("partial").isEmpty());
+  }
+
+  @Test
+  void largeUploadLearnsOfEarlyRefusal() {
+    db.put("taken", "x");
+    var source = new ByteArrayInputStream(new byte[64 << 20]);
+    assertCode(
+        "PRECONDITION_FAILED", () -> db.upload(Bytes.of("taken"), source, Option.ifAbsent()));
+  }
+
+  @Test
+  void updateKeepsExactAttributes() {
+    var attributes = Map.of("owner", "Zoë\tB");
+    db.put("tagged", "1", Option.attributes(attributes));
+    db.update("tagged", old -> Bytes.of("2"));
+    assertEquals(attributes, db.scan(Scan.prefix("tagged")).findFirst().orElseThrow().attributes());
+  }
+
+  @Test
+  void rejectsBadInput() {
+    assertCode("INVALID_KEY", () -> db.get(""));
+    assertCode("INVALID_ARGUMENT", () -> db.get("\ud800"));
+    assertCode("INVALID_ARGUMENT", () -> db.put("a", "b", Option.max(1)));
+    assertCode("INVALID_ARGUMENT", () -> Option.ifVersion("a\r\nb: c"));
+    assertCode("INVALID_CONFIG", () -> Dunlin.builder().urls(List.of("node:7480")).build());
+    assertThrows(IOException.class, () -> Cluster.start("--nodes", "0"));
+  }
+}
