@@ -1,0 +1,197 @@
+package dunlin
+
+import (
+	"context"
+	"errors"
+	"net/http"
+	"sync"
+	"time"
+)
+
+const (
+	maxBatchItems = 1000
+	// maxBatchBytes keeps a batch in the node's memory budget for small requests.
+	maxBatchBytes = 1 << 20
+	// maxReadItemBytes fits a value of 1 MiB with every byte escaped.
+	maxReadItemBytes = 7 << 20
+	// itemOverheadBytes covers an item's field names, numbers and write id.
+	itemOverheadBytes = 320
+	// maxSingles limits the concurrent requests of items that run alone.
+	maxSingles = 16
+)
+
+// Batch runs any number of ops in no particular order, and returns their results in the order of
+// ops. Each succeeds or fails independently. The timeout applies to each request of up to 1,000
+// ops. If such a request fails as a whole, later ops are not sent.
+//
+// The results are complete even with an error. That is the first item's error that is in doubt, or
+// else the first one other than a get's [ErrNotFound].
+func (c *Client) Batch(ctx context.Context, ops ...Op) ([]Result, error) {
+	results := make([]Result, len(ops))
+	var stopped, first error
+	for start, end := 0, 0; start < len(ops); start = end {
+		end = start + chunkLen(ops[start:])
+		if stopped == nil {
+			stopped = c.runChunk(ctx, ops[start:end], results[start:end])
+			continue
+		}
+		if errors.Is(stopped, ErrInDoubt) {
+			stopped = ErrReadTimeout.with("not sent, since an earlier part of the batch failed")
+		}
+		for i := start; i < end; i++ {
+			results[i].Err = stopped
+		}
+	}
+	for i, op := range ops {
+		results[i].Key = op.key
+		err := results[i].Err
+		isMiss := op.verb == "get" && errors.Is(err, ErrNotFound)
+		if first == nil && !isMiss || errors.Is(err, ErrInDoubt) && !errors.Is(first, ErrInDoubt) {
+			first = err
+		}
+	}
+	return results, first
+}
+
+// chunkLen returns how many of the ops fit into one request.
+func chunkLen(ops []Op) int {
+	size := 0
+	for i, op := range ops {
+		expected, _ := op.fields["if_value_base64"].(string)
+		size += (len(op.key)+len(op.value))/3*4 + len(expected) + itemOverheadBytes
+		if i == maxBatchItems || i > 0 && size > maxBatchBytes {
+			return i
+		}
+	}
+	return len(ops)
+}
+
+type batchItem struct {
+	op     Op
+	result *Result
+	id     writeID
+}
+
+type itemReply struct {
+	problem
+	wireEntry
+}
+
+// runChunk fills in all results. It also returns the error of a request that failed as a whole.
+func (c *Client) runChunk(ctx context.Context, ops []Op, results []Result) error {
+	var items []batchItem
+	var singles []func()
+	for i, op := range ops {
+		hasOwnLevel := c.levelFor(op.serial) != c.levelFor(false)
+		if op.verb == "" || op.err != nil || op.needsRaw() || hasOwnLevel {
+			singles = append(singles, func() { results[i] = c.begin(ctx).do(op) })
+		} else {
+			items = append(items, batchItem{op: op, result: &results[i]})
+		}
+	}
+	k := c.begin(ctx)
+	replies, err := k.sendBatch(items)
+	var retried []func()
+	for i, item := range items {
+		if err == nil && replies[i].Code == "" {
+			*item.result = item.op.result(replies[i].wireEntry)
+			continue
+		}
+		own, writes := *k, item.op.verb != "get"
+		own.id, own.retries.inDoubt = item.id, writes && k.retries.inDoubt
+		switch {
+		case err != nil && own.retries.inDoubt == k.retries.inDoubt:
+			item.result.Err = err
+		case err == nil && !writes && replies[i].Code == ErrInvalidArgument.Code:
+			// The value is too large for a batch.
+			singles = append(singles, func() { *item.result = c.begin(ctx).do(item.op) })
+		case err == nil && own.record(replies[i].failure(writes)):
+			retried = append(retried, func() { *item.result = own.do(item.op) })
+		default:
+			item.result.Err = own.giveUp()
+		}
+	}
+	runConcurrently(append(retried, singles...))
+	return err
+}
+
+// sendBatch gives the writes their ids, and retries the request until a response arrives.
+func (k *call) sendBatch(items []batchItem) (replies []itemReply, err error) {
+	if len(items) == 0 {
+		return nil, nil
+	}
+	c := k.client
+	r := c.kvRequest(http.MethodPost, ":batch", false)
+	maxBytes := int64(len(items)+1) * maxReplyBytes
+	for _, item := range items {
+		if item.op.verb == "get" {
+			maxBytes += maxReadItemBytes
+		} else {
+			r.writes = true
+		}
+	}
+	err = k.run(func(k *call) *failure {
+		if k.id.text == "" {
+			if f := k.encodeBatch(r, items); f != nil {
+				return f
+			}
+		}
+		if r.writes {
+			r.set("elapsed_millis", decimal(time.Since(k.id.created).Milliseconds()))
+		}
+		var reply struct {
+			Results []itemReply
+			Session string
+			Clock   int64
+		}
+		started := time.Now()
+		res, f := k.fetch(r, &reply, maxBytes)
+		if f != nil {
+			return f
+		}
+		if len(reply.Results) != len(items) {
+			return res.foreign()
+		}
+		k.extendIfUsedUp(started)
+		c.clock.observe(reply.Clock)
+		c.session.advance(reply.Session)
+		replies = reply.Results
+		return nil
+	})
+	return replies, err
+}
+
+func (k *call) encodeBatch(r *request, items []batchItem) (f *failure) {
+	var e estimate
+	if r.writes {
+		if e, f = k.estimate(); f != nil {
+			return f
+		}
+	}
+	now, encoded := time.Now(), make([]fields, len(items))
+	for i, item := range items {
+		encoded[i] = item.op.item()
+		encoded[i]["op"] = item.op.verb
+		if item.op.verb != "get" {
+			k.id = k.client.clock.generate(e, now)
+			items[i].id, encoded[i]["write_id"] = k.id, k.id.text
+		}
+	}
+	r.setJSON(fields{"items": encoded}.encode())
+	return nil
+}
+
+func runConcurrently(tasks []func()) {
+	var running sync.WaitGroup
+	slots := make(chan struct{}, maxSingles)
+	for _, task := range tasks {
+		slots <- struct{}{}
+		running.Add(1)
+		go func() {
+			defer running.Done()
+			task()
+			<-slots
+		}()
+	}
+	running.Wait()
+}

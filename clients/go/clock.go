@@ -1,0 +1,92 @@
+package dunlin
+
+import (
+	"fmt"
+	"maps"
+	"math/rand/v2"
+	"sync"
+	"time"
+)
+
+const (
+	estimateLifetime = time.Second
+	wantedSamples    = 3
+	maxFloorLead     = 20 * time.Second
+)
+
+// idClock generates write ids from the cluster's time. It only subtracts the times that it is
+// given, so it depends on the monotonic clock alone.
+type idClock struct {
+	mu          sync.Mutex
+	floorMicros int64
+	estimates   map[string]estimate
+}
+
+// An estimate is the cluster's time at the instant of the first sample.
+type estimate struct {
+	first   time.Time
+	micros  int64
+	samples int
+	basis   string
+}
+
+type hello struct {
+	TimeMicros int64  `json:"time_micros"`
+	Basis      string `json:"basis"`
+}
+
+type writeID struct {
+	text    string
+	created time.Time
+}
+
+func (e estimate) expired(now time.Time) bool { return now.Sub(e.first) >= estimateLifetime }
+
+// observe orders later ids after a clock that a node has reported.
+func (c *idClock) observe(micros int64) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.floorMicros = max(c.floorMicros, micros)
+}
+
+// current returns a keyspace's estimate, and whether it is usable without another sample.
+func (c *idClock) current(keyspace string, now time.Time) (estimate, bool) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	e := c.estimates[keyspace]
+	return e, e.samples >= wantedSamples && !e.expired(now)
+}
+
+func (c *idClock) sample(keyspace string, h hello, clockMicros int64, now time.Time) estimate {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.floorMicros-h.TimeMicros > maxFloorLead.Microseconds() {
+		c.floorMicros = clockMicros
+	}
+	if c.estimates == nil {
+		c.estimates = map[string]estimate{}
+	}
+	maps.DeleteFunc(c.estimates, func(_ string, e estimate) bool { return e.expired(now) })
+	e, ok := c.estimates[keyspace]
+	if !ok {
+		e.first = now
+	}
+	e.micros = max(e.micros, h.TimeMicros-now.Sub(e.first).Microseconds())
+	e.basis = h.Basis
+	e.samples++
+	c.estimates[keyspace] = e
+	return e
+}
+
+func (c *idClock) forget(keyspace string) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	delete(c.estimates, keyspace)
+}
+
+func (c *idClock) generate(e estimate, now time.Time) writeID {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.floorMicros = max(c.floorMicros+1, e.micros+now.Sub(e.first).Microseconds())
+	return writeID{fmt.Sprintf("%d.%016x.%s", c.floorMicros, rand.Uint64(), e.basis), now}
+}

@@ -1,0 +1,3 @@
+module dunlin.invalid/dunlin
+
+go 1.23

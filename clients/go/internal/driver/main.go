@@ -1,0 +1,208 @@
+// Driver connects the client to the suite in clients/conformance, whose README has the protocol.
+package main
+
+import (
+	"context"
+	"crypto/sha256"
+	"encoding/hex"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"log"
+	"os"
+	"sync"
+	"time"
+
+	"dunlin.invalid/dunlin"
+)
+
+type driver struct {
+	client            *dunlin.Client
+	sessions, handles sync.Map
+}
+
+func main() {
+	var d driver
+	in, out := json.NewDecoder(os.Stdin), json.NewEncoder(os.Stdout)
+	for in.More() {
+		var c command
+		if err := in.Decode(&c); err != nil {
+			log.Fatal(err)
+		}
+		if err := out.Encode(answer(d.run(c))); err != nil {
+			log.Fatal(err)
+		}
+	}
+}
+
+func (d *driver) run(c command) (any, error) {
+	if c.Op == "connect" {
+		return nil, d.connect(c)
+	}
+	ctx, cancel := context.WithCancel(context.Background())
+	defer cancel()
+	if c.CancelAfter != nil {
+		defer time.AfterFunc(c.CancelAfter.duration(), cancel).Stop()
+	}
+	db, key := d.view(c), string(c.Key)
+	handle, _ := d.handles.Load(c.Name)
+	switch c.Op {
+	case "get":
+		return found(db.Get(ctx, key))
+	case "put":
+		return db.Put(ctx, key, c.Value, c.options()...)
+	case "delete":
+		return nil, db.Delete(ctx, key, c.options()...)
+	case "expire":
+		return nil, db.Expire(ctx, key, c.ttl(), c.options()...)
+	case "incr":
+		return sum(db.Incr(ctx, key, c.by(), c.options()...))
+	case "append":
+		return nil, db.Append(ctx, key, c.Value, c.options()...)
+	case "update":
+		change := func(old []byte) ([]byte, error) { return append(old, c.Value...), nil }
+		_, err := db.Update(ctx, key, change, c.options()...)
+		return nil, err
+	case "batch":
+		return batch(ctx, db, c.Items), nil
+	case "scan":
+		return scan(ctx, db, c)
+	case "upload":
+		file, err := os.Open(c.Path)
+		if err != nil {
+			return nil, err
+		}
+		defer file.Close()
+		return db.Upload(ctx, key, file, c.options()...)
+	case "download":
+		return download(ctx, db, key)
+	case "session":
+		d.sessions.Store(c.Name, db.Session(c.Token))
+		return nil, nil
+	case "session_token":
+		return d.view(command{Session: c.Name}).SessionToken(), nil
+	case "watch":
+		options := dunlin.WatchOptions{Key: key, Prefix: string(c.Prefix), Initial: c.Initial}
+		watch, err := db.Watch(ctx, options)
+		d.handles.Store(c.Name, watch)
+		return nil, err
+	case "next":
+		change, err := handle.(*dunlin.Watch).Next(ctx)
+		return object{"type": change.Type, "key": []byte(change.Key), "value": change.Value}, err
+	case "lock":
+		options := dunlin.LockOptions{Lease: c.Lease.duration(), Wait: c.Wait.duration()}
+		lock, err := db.Lock(ctx, c.Name, options)
+		if err != nil {
+			return nil, unless(err, dunlin.ErrLockTaken)
+		}
+		d.handles.Store(c.Name, lock)
+		return lock.Token(), nil
+	case "held":
+		return handle.(*dunlin.Lock).Held(), nil
+	case "close":
+		if lock, ok := handle.(*dunlin.Lock); ok {
+			return nil, lock.Release(ctx)
+		}
+		return nil, handle.(*dunlin.Watch).Close()
+	case "parallel":
+		return d.parallel(c.Items), nil
+	}
+	return nil, fmt.Errorf("unknown op %q", c.Op)
+}
+
+func (d *driver) connect(c command) (err error) {
+	if d.client != nil {
+		d.client.Close()
+	}
+	d.client, err = dunlin.New(dunlin.Config{
+		URLs: c.URLs, Keyspace: c.Keyspace, Timeout: c.Timeout.duration(),
+		Token: c.Token, CA: c.CA, Cert: c.Cert, Key: c.CertKey,
+	})
+	return err
+}
+
+func (d *driver) view(c command) *dunlin.Client {
+	db := d.client
+	if session, ok := d.sessions.Load(c.Session); ok {
+		db = session.(*dunlin.Client)
+	}
+	if c.Keyspace != "" {
+		db = db.In(c.Keyspace)
+	}
+	if c.Timeout != 0 {
+		db = db.WithTimeout(c.Timeout.duration())
+	}
+	return db.At(c.Level)
+}
+
+func (d *driver) parallel(items []command) []object {
+	answers := make([]object, len(items))
+	var running sync.WaitGroup
+	for i, item := range items {
+		running.Add(1)
+		go func() {
+			defer running.Done()
+			answers[i] = answer(d.run(item))
+		}()
+	}
+	running.Wait()
+	return answers
+}
+
+func batch(ctx context.Context, db *dunlin.Client, items []command) []object {
+	ops, answers := make([]dunlin.Op, len(items)), make([]object, len(items))
+	for i, item := range items {
+		ops[i] = item.op()
+	}
+	results, _ := db.Batch(ctx, ops...)
+	for i, result := range results {
+		switch items[i].Op {
+		case "get":
+			answers[i] = answer(found(result.Entry, result.Err))
+		case "put":
+			answers[i] = answer(result.Version, result.Err)
+		case "incr":
+			answers[i] = answer(sum(result.Sum, result.Err))
+		default:
+			answers[i] = answer(nil, result.Err)
+		}
+	}
+	return answers
+}
+
+func scan(ctx context.Context, db *dunlin.Client, c command) (any, error) {
+	options := dunlin.ScanOptions{
+		Prefix: string(c.Prefix), Start: string(c.Start), End: string(c.End),
+		Order: dunlin.Ascending, Limit: c.Limit, KeysOnly: c.KeysOnly,
+	}
+	if c.Reverse {
+		options.Order = dunlin.Descending
+	}
+	entries := []object{}
+	for e, err := range db.Scan(ctx, options) {
+		if err != nil {
+			return nil, err
+		}
+		entries = append(entries, entry(e))
+	}
+	return entries, nil
+}
+
+func download(ctx context.Context, db *dunlin.Client, key string) (any, error) {
+	value, err := db.Download(ctx, key)
+	if err != nil {
+		return nil, unless(err, dunlin.ErrNotFound)
+	}
+	defer value.Close()
+	hash := sha256.New()
+	size, err := io.Copy(hash, value)
+	return object{"len": size, "sha256": hex.EncodeToString(hash.Sum(nil))}, err
+}
+
+func unless(err, expected error) error {
+	if errors.Is(err, expected) {
+		return nil
+	}
+	return err
+}

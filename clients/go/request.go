@@ -1,0 +1,166 @@
+package dunlin
+
+import (
+	"bytes"
+	"cmp"
+	"crypto/tls"
+	"errors"
+	"io"
+	"net"
+	"net/http"
+	"net/http/httptrace"
+	"net/url"
+	"strings"
+	"sync/atomic"
+	"time"
+)
+
+const (
+	clockHeader   = "Dunlin-Clock"
+	sessionHeader = "X-Dunlin-Session"
+	// maxGrace is how long a response may arrive after the node's own timeout.
+	maxGrace = 250 * time.Millisecond
+)
+
+var errSilent = errors.New("the node has timed out")
+
+type request struct {
+	method  string
+	path    string
+	query   url.Values
+	header  http.Header
+	body    []byte
+	stream  *uploadBody // instead of body
+	writes  bool
+	session *session
+	wait    time.Duration // how long the node may block, on top of its timeout
+}
+
+func (c *Client) request(method, route, suffix string) *request {
+	return &request{
+		method: method,
+		path:   "/v1/" + route + "/" + escape(c.keyspace) + suffix,
+		query:  url.Values{},
+		header: http.Header{},
+	}
+}
+
+// kvRequest returns a request with the client's level and session.
+func (c *Client) kvRequest(method, suffix string, serial bool) *request {
+	r := c.request(method, "kv", suffix)
+	r.session = c.session
+	r.set("consistency", string(c.levelFor(serial)))
+	return r
+}
+
+// set sets a query parameter, unless it is empty.
+func (r *request) set(name, value string) {
+	if value != "" {
+		r.query.Set(name, value)
+	}
+}
+
+func (r *request) setJSON(body []byte) {
+	r.body = body
+	r.header.Set("Content-Type", "application/json")
+}
+
+// send makes one HTTP request. The caller must close a successful response.
+func (k *call) send(r *request) (*response, *failure) {
+	c := k.client
+	left := time.Until(k.deadline)
+	grace := min(maxGrace, k.attemptTime/2, left/10)
+	timeout := max(min(k.attemptTime, left-grace), time.Millisecond)
+	if r.stream != nil {
+		timeout = min(c.timeout, maxAttempt)
+	}
+	r.set("timeout", millis(timeout))
+	req, err := c.httpRequest(k.node, r)
+	if err != nil {
+		return nil, &failure{err: ErrInvalidArgument.with("%w", err)}
+	}
+
+	ctx, cancel := c.bind(k.ctx)
+	res := &response{ctx: ctx, cancel: cancel, url: c.urls[k.node], writes: r.writes}
+	res.watchdog = newWatchdog(timeout+grace+r.wait, func() { cancel(errSilent) })
+	if r.stream != nil {
+		req.Body = io.NopCloser(res.watchdog.sending(r.stream))
+	} else if len(r.body) > maxPlainBytes {
+		req.Body = io.NopCloser(res.watchdog.sending(req.Body))
+	}
+	var connected atomic.Bool
+	trace := &httptrace.ClientTrace{GotConn: func(httptrace.GotConnInfo) { connected.Store(true) }}
+	req = req.WithContext(httptrace.WithClientTrace(ctx, trace))
+	// Unlike an http.Client, a transport never follows redirects.
+	res.Response, err = c.transport.RoundTrip(req)
+	res.watchdog.endSending()
+	if err != nil {
+		defer cancel(nil)
+		return nil, res.missing(err, connected.Load())
+	}
+	c.clock.observe(headerInt(res.Header, clockHeader))
+	r.session.advance(res.Header.Get(sessionHeader))
+	if res.StatusCode/100 != 2 {
+		defer res.close()
+		return nil, res.refusal()
+	}
+	return res, nil
+}
+
+// fetch sends a request, and decodes a JSON response of up to maxBytes.
+func (k *call) fetch(r *request, into any, maxBytes int64) (*response, *failure) {
+	res, f := k.send(r)
+	if f != nil {
+		return nil, f
+	}
+	defer res.close()
+	return res, res.decode(into, maxBytes)
+}
+
+func (c *Client) httpRequest(node int, r *request) (*http.Request, error) {
+	address := c.urls[node] + r.path + "?" + r.query.Encode()
+	req, err := http.NewRequest(r.method, address, bytes.NewReader(r.body))
+	if err != nil {
+		return nil, err
+	}
+	req.Header = r.header.Clone()
+	if r.stream != nil {
+		req.ContentLength, req.GetBody = -1, nil
+	}
+	if r.stream != nil || len(r.body) > maxPlainBytes {
+		// Otherwise an early refusal can be lost in a connection reset.
+		req.Header.Set("Expect", "100-continue")
+	}
+	if c.token != "" {
+		req.Header.Set("Authorization", "Bearer "+c.token)
+	}
+	if r.session != nil {
+		token := cmp.Or(c.SessionToken(), "new")
+		if !isToken(token) {
+			return nil, errors.New("the session token is damaged: pass on SessionToken unchanged")
+		}
+		req.Header.Set(sessionHeader, token)
+	}
+	return req, nil
+}
+
+// missing classifies a request that got no response.
+func (r *response) missing(err error, connected bool) *failure {
+	var op *net.OpError
+	alert := errors.As(err, &op) && op.Op == "remote error"
+	switch {
+	// In TLS 1.3, this alert arrives after the client has finished its handshake.
+	case alert && strings.Contains(op.Err.Error(), "certificate"):
+		return &failure{kind: unusable, err: ErrUnauthenticated.with(
+			"%s needs a valid client certificate from its own CA: %w", r.url, err)}
+	case connected:
+		return r.incomplete(err)
+	case alert, errors.As(err, new(*tls.CertificateVerificationError)),
+		errors.As(err, new(tls.RecordHeaderError)):
+		return &failure{kind: unusable, err: ErrConnect.with(
+			"TLS with %s failed, so check the URL and the CA: %w", r.url, err)}
+	default:
+		return &failure{kind: unreachable, err: ErrConnect.with(
+			"cannot reach %s, so check the URL and that the node runs: %w", r.url, r.reason(err))}
+	}
+}

@@ -1,0 +1,64 @@
+package dunlin
+
+import (
+	"cmp"
+	"context"
+	"sync/atomic"
+	"time"
+)
+
+type session struct {
+	busy  chan struct{}
+	token atomic.Pointer[string]
+}
+
+// Session returns a view that reads its own writes through any node. Pass "" for a new session, or
+// a [Client.SessionToken] to resume one. A session runs one call at a time.
+func (c *Client) Session(token string) *Client {
+	view := c.At("")
+	view.session = &session{busy: make(chan struct{}, 1)}
+	view.session.token.Store(&token)
+	return view
+}
+
+// SessionToken returns the token that covers the session's calls so far, or "" if there is none.
+func (c *Client) SessionToken() string {
+	if c.session == nil {
+		return ""
+	}
+	return *c.session.token.Load()
+}
+
+// sessionless returns a view for background work, which must not wait for a session.
+func (c *Client) sessionless() *Client {
+	view := c.At("")
+	view.session = nil
+	return view
+}
+
+// levelFor returns the level of a request. Serial writes would reject the level "session".
+func (c *Client) levelFor(serial bool) Level {
+	if c.session == nil || serial {
+		return c.level
+	}
+	return cmp.Or(c.level, "session")
+}
+
+func (s *session) enter(ctx context.Context, deadline time.Time) bool {
+	ctx, cancel := context.WithDeadline(ctx, deadline)
+	defer cancel()
+	select {
+	case s.busy <- struct{}{}:
+		return true
+	case <-ctx.Done():
+		return false
+	}
+}
+
+func (s *session) leave() { <-s.busy }
+
+func (s *session) advance(token string) {
+	if s != nil && token != "" {
+		s.token.Store(&token)
+	}
+}

@@ -1,0 +1,195 @@
+package dunlin
+
+import (
+	"bytes"
+	"context"
+	"fmt"
+	"maps"
+	"net/http"
+	"time"
+)
+
+const (
+	// maxPlainBytes is the largest value that a node stores without chunks.
+	maxPlainBytes = 256 << 10
+	// maxRetriedBytes is the largest value with a write id, which a longer transfer may outlast.
+	maxRetriedBytes = 16 << 20
+)
+
+// A Result is the outcome of an [Op].
+type Result struct {
+	// Entry is what a get has read. A write sets only Key and Version.
+	Entry
+	// Sum is the result of an increment.
+	Sum Sum
+	// Err is what the single call would return, such as ErrNotFound.
+	Err error
+}
+
+// A Sum is the result of an increment that was applied.
+type Sum struct {
+	Value int64
+	// Known is false if a response was lost, and the retry could no longer find the value.
+	Known bool
+}
+
+// Put stores a value. One of over 16 MiB is sent only once, as by [Client.Upload].
+func (c *Client) Put(ctx context.Context, key string, value []byte, options ...Option) (
+	Version, error,
+) {
+	result := c.begin(ctx).do(PutOp(key, value, options...))
+	return result.Version, result.Err
+}
+
+// Delete removes a key's value, if it has one.
+func (c *Client) Delete(ctx context.Context, key string, options ...Option) error {
+	return c.begin(ctx).do(DeleteOp(key, options...)).Err
+}
+
+// Incr atomically adds to a decimal number. A missing value counts as 0.
+func (c *Client) Incr(ctx context.Context, key string, by int64, options ...Option) (Sum, error) {
+	result := c.begin(ctx).do(IncrOp(key, by, options...))
+	return result.Sum, result.Err
+}
+
+// Append atomically extends or creates a value of up to 256 KiB.
+func (c *Client) Append(ctx context.Context, key string, suffix []byte, options ...Option) error {
+	return c.begin(ctx).do(AppendOp(key, suffix, options...)).Err
+}
+
+// Expire changes the TTL of a value. [Forever] removes its expiry.
+func (c *Client) Expire(
+	ctx context.Context, key string, ttl time.Duration, options ...Option,
+) error {
+	return c.begin(ctx).do(ExpireOp(key, ttl, options...)).Err
+}
+
+// do runs an op as a request of its own.
+func (k *call) do(op Op) (result Result) {
+	op.require(op.verb != "", "the Op is empty: create it with GetOp, PutOp or the like")
+	switch {
+	case op.err != nil:
+		result.Err = op.err
+	case op.verb == "get":
+		result.Entry, _, result.Err = k.get(op.key)
+	case op.verb == "put" && len(op.value) > maxRetriedBytes:
+		result.Version, result.Err = k.upload(op, bytes.NewReader(op.value))
+	// A retry must not change its form, so an op from a batch stays JSON.
+	case op.needsRaw(), op.verb == "put" && op.fitsRaw() && k.id.text == "":
+		result.Version, result.Err = k.writeRaw(op)
+	default:
+		result = k.writeJSON(op)
+	}
+	result.Key = op.key
+	return result
+}
+
+// needsRaw reports whether the op is a put that JSON cannot carry.
+func (op Op) needsRaw() bool {
+	return op.verb == "put" && (len(op.attributes) > 0 || len(op.value) > maxPlainBytes)
+}
+
+// fitsRaw reports whether headers can express the op's conditions.
+func (op Op) fitsRaw() bool {
+	return op.fields["if_value_base64"] == nil && op.fields["if_after"] == nil
+}
+
+func (op Op) item() fields {
+	item := maps.Clone(op.fields)
+	item.setBytes("key", []byte(op.key))
+	if op.verb == "put" || op.verb == "append" {
+		item.setBytes("value", op.value)
+	}
+	return item
+}
+
+func (op Op) result(reply wireEntry) Result {
+	result := Result{Entry: reply.entry()}
+	if op.verb == "incr" && reply.Number != nil {
+		result.Sum = Sum{*reply.Number, true}
+	}
+	return result
+}
+
+func (k *call) writeJSON(op Op) Result {
+	r := k.client.kvRequest(http.MethodPost, ":"+op.verb, op.serial)
+	r.setJSON(op.item().encode())
+	var reply wireEntry
+	err := k.write(r, func() *failure {
+		res, f := k.fetch(r, &reply, maxReplyBytes)
+		if f == nil && !reply.Version.valid() {
+			return res.foreign()
+		}
+		return f
+	})
+	if err != nil {
+		return Result{Err: err}
+	}
+	return op.result(reply)
+}
+
+func (k *call) writeRaw(op Op) (version Version, err error) {
+	r, err := k.client.rawRequest(http.MethodPut, op)
+	if err != nil {
+		return "", err
+	}
+	// The transport may still read the body after a failure, when the caller reuses its slice.
+	r.body = bytes.Clone(op.value)
+	err = k.write(r, func() (f *failure) {
+		version, f = k.sendRaw(r)
+		return f
+	})
+	return version, err
+}
+
+// write retries a request under a write id.
+func (k *call) write(r *request, send func() *failure) error {
+	r.writes = true
+	return k.run(func(k *call) *failure {
+		if k.id.text == "" {
+			e, f := k.estimate()
+			if f != nil {
+				return f
+			}
+			k.id = k.client.clock.generate(e, time.Now())
+		}
+		r.set("write_id", k.id.text)
+		r.set("elapsed_millis", decimal(time.Since(k.id.created).Milliseconds()))
+		return send()
+	})
+}
+
+// rawRequest returns a put whose body is the value.
+func (c *Client) rawRequest(method string, op Op) (*request, error) {
+	if !op.fitsRaw() {
+		return nil, ErrInvalidArgument.with(
+			"IfValue and IfAfter allow no attributes, and no value over 256 KiB: use IfVersion")
+	}
+	r := c.kvRequest(method, "/"+escape(op.key), op.serial)
+	for _, name := range []string{"ttl", "expires_at_millis"} {
+		if value, ok := op.fields[name]; ok {
+			r.set(name, fmt.Sprint(value))
+		}
+	}
+	if version, ok := op.fields["if_version"]; ok {
+		r.header.Set("If-Match", fmt.Sprintf("%q", version))
+	} else if op.fields["if_present"] != nil {
+		r.header.Set("If-Match", "*")
+	}
+	if op.fields["if_absent"] != nil {
+		r.header.Set("If-None-Match", "*")
+	}
+	if len(op.attributes) > 0 {
+		r.header.Set(exactAttributesHeader, op.attributes.Encode())
+	}
+	return r, nil
+}
+
+func (k *call) sendRaw(r *request) (Version, *failure) {
+	res, f := k.send(r)
+	if f != nil {
+		return "", f
+	}
+	defer res.close()
+	return res.version()
+}
