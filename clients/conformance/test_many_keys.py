@@ -11,7 +11,7 @@ from keyspace import Keyspace
 
 def test_batch_items_succeed_or_fail_independently(db: Driver, keyspace: Keyspace) -> None:
     for key in ("read", "taken", "text", "old"):
-        keyspace.put(key, b"\xff")
+        db("put", key=key, value=b"\xff")
     items = [
         command("get", key="read"),
         command("get", key="missing"),

@@ -24,6 +24,11 @@ WRITES: dict[str, tuple[dict[str, Any], bytes | None]] = {
 }
 
 
+def prepare(db: Driver, name: str) -> None:
+    """Stores "1" through the client under test, whose next id is then the later one."""
+    db("put", key="k", value="1", level=WRITES[name][0].get("level"))
+
+
 def write(db: Driver, name: str) -> dict[str, Any]:
     """Returns the answer to one of `WRITES`. A batch may fail as a whole, or in its item."""
     answer = db.ask(**WRITES[name][0])
@@ -34,7 +39,7 @@ def write(db: Driver, name: str) -> dict[str, Any]:
 def test_a_write_applies_once_after_lost_replies(
     db: Driver, keyspace: Keyspace, proxy: Proxy, faults: Faults, name: str
 ) -> None:
-    keyspace.put("k", "1")
+    prepare(db, name)
     with faults.lose_reply(only="writes", count=2):
         ok(write(db, name))
     assert proxy.lost_writes >= 2
@@ -67,7 +72,7 @@ def test_an_invisible_resend_does_not_undo_a_later_write(
             # With the old value back, `if_value` would hold a second time.
             keyspace.put("k", "1")
 
-    keyspace.put("k", "1")
+    prepare(db, name)
     proxy.intercept = resend
     ok(write(db, name))
     assert after_first_copy[0] == WRITES[name][1]
