@@ -75,6 +75,7 @@ final class Batch {
         return new Result.Failed(e);
       }
       for (Item item : pending) {
+        item.inDoubt |= item.op.isWrite() && last.isForeign() && last.inDoubt;
         Failure failure =
             item.failure == null || last.next == Failure.Next.FAIL ? last : item.failure;
         item.result = new Result.Failed(failure.toException(item.inDoubt));

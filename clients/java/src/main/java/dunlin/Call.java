@@ -16,6 +16,7 @@ final class Call {
   private int node;
   private String writeId;
   private long generatedAt;
+  private boolean writeAccepted;
 
   Call(Scope scope) {
     this.scope = scope;
@@ -42,9 +43,12 @@ final class Call {
     int passes = 0;
     while (true) {
       long start = Time.now();
+      writeAccepted = false;
       try {
         return attempt.run(this);
       } catch (Failure failure) {
+        // A proxy may have mangled the response to an applied write.
+        failure.inDoubt |= writeAccepted && failure.isForeign();
         transport.clock.onError(scope.keyspace(), failure.code);
         blame(failure);
         Retry.Step step = retry.after(failure, Time.now() - start);
@@ -104,6 +108,7 @@ final class Call {
     request.param("timeout", timeout + "ms");
     Response response =
         transport.send(transport.nodes.get(node), request, timeout + grace + request.holdMillis);
+    writeAccepted = request.write && response.status / 100 == 2;
     try {
       if (response.has("dunlin-clock")) {
         transport.clock.observe(response.number("dunlin-clock"));

@@ -63,7 +63,7 @@ final class Failure extends Exception {
             ? "check the URL, the CA and the client certificate"
             : "check the URL, and that the node is running";
     String detail = "no complete response from " + node + " (" + error + "): " + advice;
-    var failure = new Failure(rejected ? "UNAUTHENTICATED" : code, detail, Next.SAME_ID, error);
+    var failure = new Failure(code, detail, Next.SAME_ID, error);
     failure.inDoubt = write && !unsent && !rejected;
     failure.unhealthy = true;
     failure.responded = rejected;
@@ -112,6 +112,10 @@ final class Failure extends Exception {
     var failure = new Failure("CANCELLED", "the thread was interrupted", Next.FAIL, null);
     failure.inDoubt = inDoubt;
     return failure;
+  }
+
+  boolean isForeign() {
+    return code.equals("BAD_FRAME");
   }
 
   /** Returns whether a write is in doubt after this attempt. */

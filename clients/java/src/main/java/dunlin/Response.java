@@ -18,11 +18,13 @@ import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.CompletionStage;
 import java.util.concurrent.Flow;
 import java.util.concurrent.LinkedBlockingQueue;
+import java.util.regex.Pattern;
 
 /** A response whose body is read on demand. Unlike with the JDK's streams, reads time out. */
 final class Response implements BodySubscriber<Response>, AutoCloseable {
   static final int MAX_ARRAY_BYTES = Integer.MAX_VALUE - 8;
   static final int SMALL_JSON_BYTES = 64 << 10;
+  private static final Pattern VERSION = Pattern.compile("[0-9A-Z]{26}");
 
   /** A transfer that moves less than this within its timeout has stalled. */
   private static final int PROGRESS_BYTES = 4096;
@@ -64,8 +66,11 @@ final class Response implements BodySubscriber<Response>, AutoCloseable {
 
   String version() throws Failure {
     // Any web server sends ETags, and a proxy may weaken them.
-    header("dunlin-keyspace-id");
-    return header("etag").replace("W/", "").replace("\"", "");
+    String version = header("etag").replace("W/", "").replace("\"", "");
+    if (!VERSION.matcher(version).matches()) {
+      throw Failure.foreign("an ETag that is no version");
+    }
+    return version;
   }
 
   /** Returns a buffer with unread bytes, or null at the end. */
@@ -137,15 +142,19 @@ final class Response implements BodySubscriber<Response>, AutoCloseable {
     }
   }
 
+  static boolean isProblem(HttpHeaders headers) {
+    return headers.firstValue("content-type").orElse("").startsWith("application/problem+json");
+  }
+
   /** Reads the body of an error status. */
   Failure failure() {
-    if (!headers.firstValue("content-type").orElse("").startsWith("application/problem+json")) {
+    if (!isProblem(headers)) {
       return Failure.status(node, status, write);
     }
     try {
       return Failure.problem(json(SMALL_JSON_BYTES), write);
     } catch (Failure e) {
-      return e.code.equals("BAD_FRAME") ? Failure.status(node, status, write) : e;
+      return e.isForeign() ? Failure.status(node, status, write) : e;
     }
   }
 

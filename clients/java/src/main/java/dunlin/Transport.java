@@ -64,13 +64,21 @@ final class Transport {
       builder.header("Authorization", "Bearer " + token);
     }
     HttpResponse.BodyHandler<Response> handler =
-        head -> new Response(head, node, request.write, waitMillis);
+        head -> {
+          if (large) {
+            upload.onResponse(head);
+          }
+          return new Response(head, node, request.write && (!large || upload.isSent()), waitMillis);
+        };
     try {
       // sendAsync costs a thread switch, but a request's own timeout ignores progress.
       return large || request.streamed
           ? transfer(client.sendAsync(builder.build(), handler), upload, waitMillis)
           : client.send(builder.timeout(Duration.ofMillis(waitMillis)).build(), handler).body();
     } catch (IOException | IllegalArgumentException e) {
+      if (large) {
+        upload.checkRefusal();
+      }
       // The JDK reports a malformed Content-Length as an illegal argument.
       throw Failure.network(node, e, request.write && (!large || upload.isSent()));
     } catch (InterruptedException e) {
@@ -87,7 +95,11 @@ final class Transport {
         future.whenComplete((result, error) -> upload.cancel());
         upload.feed(stallMillis);
       }
-      response = future.get(stallMillis, MILLISECONDS).body();
+      Response received = future.get(stallMillis, MILLISECONDS).body();
+      if (upload != null) {
+        upload.checkRefusal();
+      }
+      response = received;
       return response;
     } catch (TimeoutException e) {
       throw new HttpTimeoutException("the transfer stalled");

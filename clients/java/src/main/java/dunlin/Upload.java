@@ -6,14 +6,34 @@ import java.io.ByteArrayInputStream;
 import java.io.IOException;
 import java.io.InputStream;
 import java.net.http.HttpRequest.BodyPublisher;
+import java.net.http.HttpResponse.ResponseInfo;
 import java.nio.ByteBuffer;
 import java.util.Arrays;
+import java.util.Map;
 import java.util.concurrent.Flow;
 import java.util.concurrent.TimeoutException;
 
 /** A request body that the calling thread feeds, so that it notices stalls and interrupts. */
 final class Upload implements BodyPublisher, Flow.Subscription {
   private static final int CHUNK_BYTES = 64 << 10;
+  private static final Map<Integer, String> REFUSALS =
+      Map.of(
+          400,
+          "INVALID_ARGUMENT",
+          401,
+          "UNAUTHENTICATED",
+          403,
+          "FORBIDDEN",
+          404,
+          "UNKNOWN_KEYSPACE",
+          409,
+          "KEYSPACE_FULL",
+          412,
+          "PRECONDITION_FAILED",
+          413,
+          "VALUE_TOO_LARGE",
+          507,
+          "DISK_FULL");
 
   private final ByteArrayInputStream start;
   private final InputStream rest;
@@ -21,7 +41,8 @@ final class Upload implements BodyPublisher, Flow.Subscription {
   private volatile Flow.Subscriber<? super ByteBuffer> subscriber;
   private long demand;
   private boolean cancelled;
-  private boolean sent;
+  private volatile boolean sent;
+  private volatile int problemStatus;
 
   Upload(Request request) {
     start = new ByteArrayInputStream(request.body);
@@ -32,6 +53,22 @@ final class Upload implements BodyPublisher, Flow.Subscription {
   /** Returns whether the node may have received the whole body. */
   boolean isSent() {
     return sent;
+  }
+
+  void onResponse(ResponseInfo head) {
+    problemStatus = Response.isProblem(head.headers()) ? head.statusCode() : 0;
+  }
+
+  /** Reports a refusal by its status, since the JDK drops the body if a node ends an upload. */
+  void checkRefusal() throws Failure {
+    String code = REFUSALS.get(problemStatus);
+    if (code != null && !sent) {
+      throw new Failure(
+          code,
+          "the node refused the upload with status " + problemStatus,
+          Failure.Next.FAIL,
+          null);
+    }
   }
 
   void feed(long stallMillis) throws Failure, InterruptedException, TimeoutException {
