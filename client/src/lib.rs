@@ -208,6 +208,8 @@ pub use lock::{Election, Leader, Leaders, Lock, LockLost, LockRequest};
 pub use net::tls::{Credentials, CredentialsError};
 pub use observer::Observer;
 pub use options::Options;
+#[doc(hidden)]
+pub use request::WriteId;
 pub use request::{
     Get, GetMany, GetStream, OutcomeQuery, PutStream, Refusal, ResponseFuture, Settled, Update,
     Updated, UploadError, Uploaded, Write, WriteMany, Written,

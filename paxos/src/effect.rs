@@ -34,6 +34,8 @@ pub enum Effect {
         ending: Ending,
         /// Whether a write may still take effect, if the ending is no answer.
         in_doubt: bool,
+        /// Whether that is due to this proposer, and not only to earlier attempts.
+        is_exposed: bool,
         /// Number of round trips that were made for it.
         round_trips: u32,
         /// Number of replicas that confirmed the decision that it rests on. 0 if there is none.

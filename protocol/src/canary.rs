@@ -71,6 +71,8 @@ pub enum Canary {
     RecoveryDropsFastWrite,
     /// A proposer refuses an operation while a replica holds its proposal.
     RefusalLeavesProposal,
+    /// A front end gives each copy of a plain write its own stamp.
+    ResendGetsNewId,
     /// Clients and nodes take on every request, however long it has to wait.
     NothingIsShed,
     /// A node reports nothing wrong while its disk hangs.
@@ -114,6 +116,7 @@ impl Canary {
         Self::RecoverEvictsStrangers,
         Self::RecoveryDropsFastWrite,
         Self::RefusalLeavesProposal,
+        Self::ResendGetsNewId,
         Self::NothingIsShed,
         Self::HungDiskIsHealthy,
         Self::SickNodeVouches,

@@ -194,6 +194,24 @@ pub struct Counts {
 }
 
 impl Outcome {
+    /// Creates the refusal of a tried write whose value exceeds a limit that may have been lowered
+    /// since an earlier attempt. Clients before 0.1.2 would take `VALUE_TOO_LARGE` as final, so the
+    /// status travels in `number`.
+    #[doc(hidden)]
+    pub fn too_large_now(message: String) -> Self {
+        Self {
+            number: Some(u16::from(Status::ValueTooLarge).into()),
+            ..Self::because(Status::Timeout, message)
+        }
+    }
+
+    /// Returns whether [`too_large_now`](Self::too_large_now) created this.
+    #[doc(hidden)]
+    pub fn is_too_large_now(&self) -> bool {
+        self.status == Status::Timeout
+            && self.number == Some(u16::from(Status::ValueTooLarge).into())
+    }
+
     /// Creates an outcome with only a status.
     pub fn of(status: Status) -> Self {
         Self {

@@ -165,7 +165,6 @@ mod tests {
         let alive = [0, 2, 4].into_iter().collect();
         let target = Target {
             scope: Default::default(),
-            is_serial_off: false,
             quorums: Quorums::majority(5),
             replicas: 5,
             alive,

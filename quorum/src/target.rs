@@ -17,8 +17,6 @@ pub struct Target {
     pub deadline: Tick,
     /// The regions in which the level is counted.
     pub scope: Scope,
-    /// Whether the keyspace has no serial operations. A read then never needs a proposer.
-    pub is_serial_off: bool,
 }
 
 /// The regions in which a level is counted (docs/protocol.md 2.10).
@@ -169,7 +167,6 @@ mod tests {
     fn target(quorums: Quorums, replicas: usize, level: &str) -> Target {
         Target {
             scope: Default::default(),
-            is_serial_off: false,
             quorums,
             replicas,
             alive: quorums.all(),

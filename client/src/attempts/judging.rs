@@ -52,9 +52,12 @@ impl Attempts {
         let is_last = self.failures >= self.nodes.len();
         if (is_last || self.failures == self.near)
             && self.unavailable
-            && !self.is_tried()
+            && (!self.is_tried() || self.is_remote && self.counted == 0)
             && self.refusal.is_some()
         {
+            if self.is_remote {
+                return self.end();
+            }
             self.done = self.refusal.clone();
         } else if is_last {
             self.pause(now);
@@ -99,6 +102,10 @@ impl Attempts {
             | Status::NotANumber
             | Status::OpIdReused
             | Status::OutcomeUnknown => self.done = Some(outcome),
+            Status::Timeout if outcome.is_too_large_now() && self.counted == 0 => {
+                self.refusal = Some(Outcome::because(Status::ValueTooLarge, outcome.message));
+                self.end();
+            }
             Status::Timeout | Status::ReadTimeout => {
                 self.timed_out = Some(outcome);
                 self.count(now);
@@ -165,7 +172,7 @@ impl Attempts {
                 self.refusal = Some(outcome);
                 self.end();
             }
-            Status::KeyspaceFull
+            Status::KeyspaceFull | Status::DiskFull
                 if self.kind == Kind::Write(IdSource::Caller) && self.counted == 0 =>
             {
                 self.refusal = Some(outcome);
@@ -218,11 +225,8 @@ impl Attempts {
     /// Ends the operation, because there is no time or no node left.
     pub(super) fn end(&mut self) {
         let outcome = if self.counted == 0 && self.is_tried() {
-            self.refused_with = Some(
-                self.refusal
-                    .as_ref()
-                    .map_or(Status::Connect, |it| it.status),
-            );
+            let refusal = self.refusal.clone().unwrap_or(Outcome::of(Status::Connect));
+            self.refused_with = Some(refusal.into());
             // Release 0.1.0 of the Python package matches these words, so they never change.
             let ended = match &self.refusal {
                 Some(refusal) => format!("this attempt ended with {}", refusal.status),

@@ -138,7 +138,9 @@ pub struct Attempts {
     pause_until: Tick,
     refresh: Refresh,
     refusal: Option<Outcome>,
-    refused_with: Option<Status>,
+    refused_with: Option<Box<Outcome>>,
+    /// Whether the id is a [`WriteId`](crate::WriteId), whose owner makes further attempts.
+    is_remote: bool,
     timed_out: Option<Outcome>,
     backoff: Backoff,
     done: Option<Outcome>,
@@ -244,6 +246,7 @@ impl Attempts {
             refresh: Refresh::No,
             refusal: None,
             refused_with: None,
+            is_remote: false,
             timed_out: None,
             backoff: BACKOFF.with_jitter(seed),
             done: None,
@@ -294,6 +297,12 @@ impl Attempts {
         self
     }
 
+    /// Says that the id is a [`WriteId`](crate::WriteId). A plain one names only this record, so
+    /// it needs no proposer.
+    pub(crate) fn set_remote(&mut self, is_plain: bool) {
+        (self.is_remote, self.operation.is_foreign) = (true, !is_plain);
+    }
+
     /// Continues a write that a batch has tried under this id.
     pub(crate) fn resume(&mut self, op_id: OpId) {
         Mark::BatchWriteResumed.meet();
@@ -327,8 +336,8 @@ impl Attempts {
 
     /// Returns the refusal of these attempts, if the write has ended in doubt only because its id
     /// may have been used before.
-    pub(crate) fn refused_with(&self) -> Option<Status> {
-        self.refused_with
+    pub(crate) fn take_refusal(&mut self) -> Option<Box<Outcome>> {
+        self.refused_with.take()
     }
 
     /// Returns whether the operation has ended.

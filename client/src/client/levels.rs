@@ -21,6 +21,19 @@ impl Client {
         }
     }
 
+    /// Returns the keyspace's default write level, if an idempotency key would strengthen it.
+    #[doc(hidden)]
+    pub fn weak_write_level(&self) -> Option<Consistency> {
+        let (keyspace, names) = (self.keyspace_id()?, self.core.names());
+        let topology = &names.topology;
+        let write = names
+            .levels(keyspace)
+            .write_in(topology.keyspace(keyspace)?);
+        let replicas = topology.replicas(keyspace, PartitionId(0))?.target().len();
+        let is_weak = write == LocalOne || write.level().is_some_and(|it| !it.is_quorum(replicas));
+        (is_weak && !topology.is_serial_off(keyspace)).then_some(write)
+    }
+
     /// Returns the level that sees all writes at any quorum, and the weakest acceptable one.
     pub(crate) fn levels_before_write(
         &self,

@@ -313,7 +313,7 @@ impl Core {
         }
     }
 
-    pub(super) fn refresh_in_background(self: &Arc<Self>) {
+    pub(crate) fn refresh_in_background(self: &Arc<Self>) {
         let present = self.topology().epoch;
         if !self.following.swap(true, Ordering::AcqRel) {
             let core = self.clone();

@@ -397,7 +397,9 @@ impl Admission {
             Status::Overloaded
         };
         Box::new(Ended {
-            refused_with: self.is_chosen.then_some(Status::Overloaded),
+            refused_with: self
+                .is_chosen
+                .then(|| Outcome::because(Status::Overloaded, why).into()),
             ..Ended::unsent(Outcome::because(status, why), self.op_id)
         })
     }

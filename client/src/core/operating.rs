@@ -20,6 +20,8 @@ use crate::net::connection::Closed;
 pub(crate) enum Start {
     /// The operation itself.
     Singly,
+    /// The owner of its [`WriteId`](crate::WriteId) may have made it.
+    Remote { is_plain: bool },
     /// An automatic batch if possible.
     InBatch,
     /// A batch has made it.
@@ -36,7 +38,7 @@ pub(crate) struct Ended {
     /// The regions that answered, if a node has told them.
     pub(crate) receipt: Option<Box<RegionalReceipt>>,
     /// The refusal of this call, if only earlier calls leave its write in doubt.
-    pub(crate) refused_with: Option<Status>,
+    pub(crate) refused_with: Option<Box<Outcome>>,
 }
 
 impl Ended {
@@ -53,7 +55,7 @@ impl Ended {
 
     /// Withdraws the refusal, because the same call has sent the write before.
     pub(crate) fn after_doubt(mut self) -> Self {
-        if let Some(status) = self.refused_with.take() {
+        if let Some(status) = self.refused_with.take().map(|it| it.status) {
             self.outcome.message = format!("a retry after a rename ended with {status}");
         }
         self
@@ -147,6 +149,9 @@ impl Core {
             .with_near(near, options.consistency)
             .with_crossing(crossing)
             .after_timeout_of(timed_out);
+        if let Start::Remote { is_plain } = first {
+            attempts.set_remote(is_plain);
+        }
         if let Some(op_id) = tried {
             attempts.resume(op_id);
         }
@@ -184,9 +189,9 @@ impl Core {
                         outcome,
                         op_id: attempts.op_id(),
                         receipt,
-                        refused_with: attempts.refused_with().map(|status| match status {
-                            Status::Connect => self.rejection().map_or(status, |it| it.status),
-                            _ => status,
+                        refused_with: attempts.take_refusal().map(|it| match it.status {
+                            Status::Connect => self.explain(*it).into(),
+                            _ => it,
                         }),
                     };
                 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 use dunlin_protocol::{Action, Key, KeyspaceId, OpId, Status, Topology};
 use tokio::time::Instant;
 
-use super::Draft;
+use super::{Draft, WriteId};
 use crate::attempts::{Attempts, expire_at};
 use crate::core::{Ended, FirstAttempt, Start};
 use crate::error::Error;
@@ -156,6 +156,9 @@ impl Call<'_> {
         let floor = operation.seen;
         let start = match first {
             Some(first) => Start::After(first),
+            None if draft.write_id.is_some() => Start::Remote {
+                is_plain: WriteId::stays_plain(self.action),
+            },
             None if draft.may_batch => Start::InBatch,
             None => Start::Singly,
         };
@@ -168,7 +171,7 @@ impl Call<'_> {
                 keyspace,
                 self.key,
                 options.consistency,
-                floor,
+                (floor, self.op_id),
                 ended.outcome,
             );
             ended.outcome = Box::pin(checking).await;

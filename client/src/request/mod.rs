@@ -15,6 +15,7 @@ mod storing;
 mod succession;
 mod update;
 mod write;
+mod write_id;
 
 use std::future::Future;
 use std::pin::Pin;
@@ -47,6 +48,7 @@ pub use refusal::Refusal;
 pub use settled::Settled;
 pub use update::{Update, Updated};
 pub use write::{Write, Written};
+pub use write_id::WriteId;
 
 /// The future of a request.
 pub type ResponseFuture<T> = Pin<Box<dyn Future<Output = Result<T, Error>> + Send>>;
@@ -68,6 +70,7 @@ struct Draft {
     /// Where the receipt goes, if somebody wants one.
     receipt: Option<Slot>,
     refusal: Option<Refusal>,
+    write_id: Option<Box<WriteId>>,
     /// Whether a failed condition returns the current value.
     wants_current: bool,
     /// Whether the request may join an automatic batch. It may not if a batch has left it out.
@@ -96,6 +99,7 @@ impl Draft {
             mistake: None,
             receipt: None,
             refusal: None,
+            write_id: None,
             wants_current: false,
             first: None,
             may_batch: true,
@@ -175,7 +179,7 @@ impl Draft {
             ..
         } = ended;
         if let Some(refusal) = &self.refusal {
-            refusal.set(refused_with);
+            refusal.set(refused_with.map(|it| Error::of(*it)));
         }
         if let Some(slot) = &self.receipt {
             slot.set(receipt.map(|it| *it).or(outcome.receipt.map(Into::into)));

@@ -4,6 +4,8 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use dunlin_protocol::Status;
 
+use crate::error::Error;
+
 /// Receives the definite refusal behind an [`Error::Indefinite`](crate::Error::Indefinite).
 ///
 /// A write with an id of the application may have been sent before, so it stays in doubt even if
@@ -22,15 +24,23 @@ use dunlin_protocol::Status;
 /// # }
 /// ```
 #[derive(Clone, Debug, Default)]
-pub struct Refusal(Arc<Mutex<Option<Status>>>);
+pub struct Refusal(Arc<Mutex<Option<Error>>>);
 
 impl Refusal {
     /// Returns the refusal, if the write is in doubt only because of earlier calls with its id.
     pub fn status(&self) -> Option<Status> {
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.error().map(|it| it.status())
     }
 
-    pub(super) fn set(&self, status: Option<Status>) {
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = status;
+    /// Like [`status`](Self::status), with the details.
+    pub fn error(&self) -> Option<Error> {
+        self.0
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .clone()
+    }
+
+    pub(super) fn set(&self, error: Option<Error>) {
+        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = error;
     }
 }

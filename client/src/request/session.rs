@@ -44,19 +44,21 @@ impl Draft {
     }
 
     /// Checks a successful write whose id the application chose, and is not above the session's
-    /// `floor`. With `serial` off the id is the stamp, so the write may have lost to one that the
+    /// `floor`. A plain write's id is its stamp, so the write may have lost to one that the
     /// session saw before. A higher stamp would apply a retry twice.
     pub(super) async fn check_order(
         &self,
         keyspace: KeyspaceId,
         key: &Key,
         consistency: Consistency,
-        floor: Stamp,
+        (floor, op_id): (Stamp, Stamp),
         written: Outcome,
     ) -> Outcome {
         let core = &self.client.core;
         let is_session = consistency == Consistency::Session || self.client.history().is_resumed;
-        if !is_session || written.version >= floor || !core.topology().is_serial_off(keyspace) {
+        let is_plain = core.topology().is_serial_off(keyspace)
+            || self.write_id.is_some() && written.version == op_id;
+        if !is_session || written.version >= floor || !is_plain {
             return written;
         }
         let mut options = RequestOptions::at(Consistency::Session);
@@ -78,7 +80,7 @@ impl Draft {
                 return written;
             }
         }
-        let message = "the idempotency key is older than a write that the session has seen, and cannot replace it: unless this was a retry, check the client's clock and write again with a new key";
+        let message = "the idempotency key or write id is older than a write that the session has seen, and cannot replace it: unless this was a retry, check the client's clock and write again with a new key";
         Outcome::because(Status::OutcomeUnknown, message)
     }
 }

@@ -236,7 +236,7 @@ impl Write {
     /// Returns the error of a failed upload whose id may have been used before.
     fn in_doubt(&self, error: &Error, keyspace: KeyspaceId, key: Key) -> Error {
         if let Some(refusal) = &self.draft.refusal {
-            refusal.set(Some(error.status()));
+            refusal.set(Some(error.clone()));
         }
         let message = format!(
             "the upload ended with {}, but an earlier attempt may have been applied",
@@ -273,10 +273,13 @@ impl Write {
             return Err(Error::refused(Status::ClockSkew, message));
         }
         self.mutation.drop_stale_digests();
-        let action = Action::Write {
+        let mut action = Action::Write {
             conditions: self.conditions,
             mutation: self.mutation,
         };
+        if let Some(id) = self.draft.write_id.as_deref().copied() {
+            self.op_id = id.prepare(&mut self.draft, &mut action)?;
+        }
         let (client, timeout) = (self.draft.client.clone(), self.draft.timeout);
         let answer = self.draft.send(action, self.op_id).await?;
         match answer.outcome.status {

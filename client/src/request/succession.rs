@@ -24,10 +24,12 @@ impl Call<'_> {
     /// Looks for the application's id in the keyspaces that had the name. Returns `None` if the id
     /// never takes effect there, and the request goes to the keyspace that has the name.
     pub(super) async fn recall(self, names: &Names, is_bound: bool) -> Option<(KeyspaceId, Ended)> {
-        if self.op_id.is_zero() {
+        let (name, time) = (self.draft.client.keyspace(), self.op_id.wall());
+        let is_later =
+            (self.draft.write_id.as_ref()).is_some_and(|it| it.follows_renames(names, name));
+        if self.op_id.is_zero() || is_later {
             return None;
         }
-        let (name, time) = (self.draft.client.keyspace(), self.op_id.wall());
         let mut spent = None;
         for former in names.former_holders(name) {
             let (keyspace, is_older) = (former.keyspace, time <= former.until);

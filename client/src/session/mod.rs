@@ -148,7 +148,14 @@ impl Session {
                 self.saw(node, received, outcome.version);
             }
             ReplyBody::Batch(batch) => self.saw(node, received, batch.seen),
-            ReplyBody::Page(page) => self.saw(node, received, page.seen),
+            ReplyBody::Page(page) => {
+                self.saw(node, received, page.seen);
+                for entry in &page.entries {
+                    if entry.version > self.seen {
+                        self.saw(node, received, entry.version);
+                    }
+                }
+            }
             ReplyBody::Counted(counted) => self.saw(node, received, counted.seen),
             _ => {}
         }

@@ -11,12 +11,17 @@ const HOLD: Duration = Duration::from_secs(1);
 /// Maximum round trip that is taken into account. Longer ones come from queues, not from the
 /// network.
 const MAX_ROUND_TRIP: Duration = Duration::from_secs(2);
+/// Nanoseconds per millisecond.
+const NANOS: i128 = 1_000_000;
 
 /// The estimate of one node's time.
 #[derive(Clone, Copy, Debug)]
 struct Sample {
-    /// The node's physical time at tick 0, in milliseconds.
+    /// The node's physical time at tick 0, in nanoseconds, if replies took no time.
     origin: i128,
+    /// The shortest round trip, which slowly rises in case the route has changed.
+    path: Duration,
+    heard: Tick,
     taken: Tick,
     round_trip: Duration,
     quorum: Duration,
@@ -67,8 +72,11 @@ impl ClusterClock {
             }
             _ => measured,
         };
-        let half = i128::try_from((round_trip / 2).as_millis()).unwrap_or(0);
-        let origin = i128::from(theirs.0) + half - tick_millis(received);
+        // A request that has waited in a queue must not put the estimate ahead.
+        let path = before.map_or(measured, |old| {
+            measured.min(old.path + received.since(old.heard) / 1_000)
+        });
+        let origin = i128::from(theirs.0) * NANOS - i128::from(received.0);
         // A delayed reply makes the estimate too low, never too high. So the highest recent
         // estimate is the best one.
         let (origin, taken) = match before {
@@ -81,6 +89,8 @@ impl ClusterClock {
             node,
             Sample {
                 origin,
+                path,
+                heard: received,
                 taken,
                 round_trip,
                 quorum: quorum.min(MAX_ROUND_TRIP),
@@ -93,9 +103,8 @@ impl ClusterClock {
     /// not heard yet. Returns `None` if no node was.
     pub fn now(&self, node: NodeId, tick: Tick) -> Option<Millis> {
         let sample = self.sample(node)?;
-        Some(Millis(
-            u64::try_from(sample.origin + tick_millis(tick)).unwrap_or(0),
-        ))
+        let nanos = sample.origin + i128::from(tick.0) + (sample.path / 2).as_nanos().cast_signed();
+        Some(Millis(u64::try_from(nanos / NANOS).unwrap_or(0)))
     }
 
     /// Returns how long an attempt through `node` should be given: twice the round trip to the
@@ -135,10 +144,6 @@ impl ClusterClock {
     }
 }
 
-fn tick_millis(tick: Tick) -> i128 {
-    i128::from(tick.0 / 1_000_000)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -160,6 +165,22 @@ mod tests {
         // After a while, a clock that was set back is believed.
         clock.observe(node, ms(2_000), ms(2_002), Millis(5_000), Duration::ZERO);
         assert!(clock.now(node, ms(2_002)).expect("known") < Millis(5_050));
+    }
+
+    #[test]
+    fn a_delayed_request_does_not_set_the_time_ahead() {
+        let (mut clock, node) = (ClusterClock::default(), NodeId(1));
+        clock.observe(node, ms(0), ms(20), Millis(20), Duration::ZERO);
+        for (sent, received) in [(20, 20), (20, 100), (100, 180)] {
+            clock.observe(
+                node,
+                ms(sent),
+                ms(received),
+                Millis(received),
+                Duration::ZERO,
+            );
+            assert_eq!(clock.now(node, ms(received)), Some(Millis(received)));
+        }
     }
 
     #[test]

@@ -6,12 +6,14 @@ use std::cell::RefCell;
 
 use axum::http::{HeaderMap, HeaderName};
 use axum::response::Response;
-use dunlin_client::{Client, KeyspaceId};
+use dunlin_client::{Client, KeyspaceId, WriteId};
 use dunlin_protocol::forms::unquote;
 
 use crate::problem::Problem;
 
 const HEADER: HeaderName = HeaderName::from_static("dunlin-keyspace-id");
+const CLOCK: HeaderName = HeaderName::from_static("dunlin-clock");
+const WRITE_LEVEL: HeaderName = HeaderName::from_static("dunlin-write-level");
 
 tokio::task_local! {
     static REQUEST: Naming;
@@ -20,6 +22,7 @@ tokio::task_local! {
 /// The keyspace that a request demands, and the one that it gets.
 pub(crate) struct Naming {
     wanted: Option<KeyspaceId>,
+    has_idempotency_key: bool,
     client: RefCell<Option<Client>>,
 }
 
@@ -40,17 +43,34 @@ impl Naming {
         });
         Ok(Self {
             wanted: wanted.transpose()?,
+            has_idempotency_key: headers.contains_key("idempotency-key"),
             client: RefCell::default(),
         })
+    }
+
+    /// Adds what clients need to know of the keyspace for their next writes.
+    fn describe(&self, headers: &mut HeaderMap) {
+        let Some(client) = self.client.take() else {
+            return;
+        };
+        if let Some(id) = client.keyspace_id() {
+            headers.insert(HEADER, id.0.into());
+        }
+        headers.insert(CLOCK, WriteId::floor(&client).into());
+        if self.has_idempotency_key
+            && let Some(Ok(level)) = client
+                .weak_write_level()
+                .map(|it| it.to_string().try_into())
+        {
+            headers.insert(WRITE_LEVEL, level);
+        }
     }
 
     /// Runs a handler, and names the keyspace of its client in the response.
     pub(crate) async fn around(self, handler: impl Future<Output = Response>) -> Response {
         let handled = async {
             let mut response = handler.await;
-            if let Some(id) = REQUEST.with(|it| it.client.take()?.keyspace_id()) {
-                response.headers_mut().insert(HEADER, id.0.into());
-            }
+            REQUEST.with(|it| it.describe(response.headers_mut()));
             response
         };
         REQUEST.scope(self, handled).await

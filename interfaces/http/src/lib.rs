@@ -7,6 +7,7 @@
 mod binary;
 mod cursor;
 mod deadline;
+mod id;
 mod json;
 mod keyspace_id;
 mod line;

@@ -3,7 +3,7 @@
 use axum::http::header::{CONTENT_TYPE, ETAG, RETRY_AFTER, WWW_AUTHENTICATE};
 use axum::http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
 use axum::response::{IntoResponse, Response};
-use dunlin_client::{Counts, Error, OpId, Refusal, Stamp, Status};
+use dunlin_client::{Counts, Error, Refusal, Stamp, Status};
 use dunlin_front::web::BodyError;
 use dunlin_protocol::Forbidden;
 use dunlin_protocol::phrase::CLIENT_OVERLOADED;
@@ -11,6 +11,7 @@ use serde::Serialize;
 use utoipa::ToSchema;
 
 use crate::binary;
+use crate::id::Id;
 
 /// Seconds after which a refused request may be sent again.
 const RETRY_SECONDS: HeaderValue = HeaderValue::from_static("1");
@@ -28,6 +29,13 @@ pub(crate) struct Problem {
     /// request, and not an earlier attempt whose response was lost, or whose outcome it queries.
     /// With `refused_with`, only such an earlier attempt can have been applied.
     in_doubt: bool,
+    /// `same` if another attempt may succeed, with the same id for a write. `new` if the write can
+    /// start over with a new id. Never retry a write in doubt that has no id.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    retry: Option<&'static str>,
+    /// `true` if no attempt with this write's id has taken effect, or ever will.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    settled: Option<bool>,
     /// Number of replicas that the consistency level needs.
     #[serde(skip_serializing_if = "Option::is_none")]
     need: Option<u8>,
@@ -119,6 +127,7 @@ impl Problem {
     pub(crate) fn lock(detail: &str) -> Self {
         Self {
             detail: detail.to_owned(),
+            settled: None,
             ..Self::of(Status::PreconditionFailed, "")
         }
     }
@@ -130,17 +139,26 @@ impl Problem {
     }
 
     /// Creates the problem of a write that has reported to `refusal`.
-    pub(crate) fn of_write(error: Error, refusal: &Refusal) -> Self {
-        Self {
-            refused_with: refusal.status().map(Status::code),
-            ..Self::from(error)
+    pub(crate) fn of_write(error: Error, refusal: &Refusal, id: Option<Id>) -> Self {
+        match (refusal.error(), id) {
+            (None, _) => error.into(),
+            (Some(refusal), Some(Id::Write(_))) => refusal.into(),
+            (Some(refusal), _) => {
+                let problem = Self::from(error);
+                Self {
+                    detail: format!("{} The refusal: {}", problem.detail, detail_of(&refusal)),
+                    retry: problem.retry.filter(|_| refusal.is_retryable()),
+                    refused_with: Some(refusal.status().code()),
+                    ..problem
+                }
+            }
         }
     }
 
-    /// Creates the problem of a request that was not sent. A write with an id stays in doubt,
-    /// because an earlier request may have had that id.
-    pub(crate) fn not_sent(status: Status, op_id: Option<OpId>, message: &str) -> Self {
-        let Some(op_id) = op_id else {
+    /// Creates the problem of a request that was not sent. A write with an idempotency key stays
+    /// in doubt, because an earlier request may have had that key.
+    pub(crate) fn not_sent(status: Status, id: Option<Id>, message: &str) -> Self {
+        let Some(Id::Key(op_id)) = id else {
             return Self::of(status, message);
         };
         let message = format!("{message}, but an earlier attempt may have been applied");
@@ -263,6 +281,16 @@ impl From<Error> for Problem {
             code: status.code(),
             detail: detail_of(&error),
             in_doubt: status.is_indefinite(),
+            retry: match status {
+                Status::NotApplied => Some("new"),
+                Status::Timeout | Status::Replaced => Some("same"),
+                _ => status.is_retryable().then_some("same"),
+            },
+            settled: matches!(
+                status,
+                Status::NotApplied | Status::PreconditionFailed | Status::NotANumber
+            )
+            .then_some(true),
             need: is_counted.then_some(counts.need),
             got: is_counted.then_some(counts.got),
             alive: is_counted.then_some(counts.alive),

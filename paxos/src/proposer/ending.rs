@@ -193,6 +193,7 @@ impl Proposer {
         self.effects.push_back(Effect::Finish {
             number: item.number,
             in_doubt: item.may_take_effect(),
+            is_exposed: item.in_doubt,
             round_trips: item.round_trips,
             confirmed: item.confirmed,
             repaired: item.repaired,

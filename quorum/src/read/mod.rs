@@ -51,8 +51,8 @@ pub enum ReadEnding {
 /// How often a read tries on its own before it leaves a serial key to a proposer (docs/protocol.md
 /// 1.6).
 const MAX_TRIES: u8 = 2;
-/// How often it tries on a plain key. Its replicas differ only because many writes arrive at once,
-/// and a proposer would make the key serial for that alone.
+/// How often it tries on a plain key. Its replicas differ only because many writes arrive at once.
+/// A proposer would make the key serial, so only a `serial` read continues with one.
 const MAX_PLAIN_TRIES: u8 = 8;
 /// The same where a quorum spans regions. A try is then so long that most meet another write on a
 /// busy key, and more of them would use up the time that the proposer needs.
@@ -441,13 +441,18 @@ impl Read {
         let is_at_home = !target.quorums.followers().is_empty() && target.scope == Scope::All;
         let is_local = is_at_home || matches!(target.scope, Scope::Within(_));
         let is_far = target.quorums.spans_regions() && !is_local;
-        let max_tries = match (is_serial, is_far && !target.is_serial_off) {
+        let may_propose = is_serial || target.level == dunlin_protocol::Level::Serial;
+        let max_tries = match (is_serial, is_far && may_propose) {
             (true, false) => MAX_TRIES,
             (false, false) => MAX_PLAIN_TRIES,
             (true, true) => MAX_FAR_TRIES,
             (false, true) => MAX_FAR_PLAIN_TRIES,
         };
         if self.try_number >= max_tries {
+            if !may_propose {
+                let failure = target.timed_out(ReplicaSet::EMPTY, false);
+                return self.end(ReadEnding::Failed(failure));
+            }
             Mark::ReadTurnsSerial.meet();
             return self.end(ReadEnding::GoSerial);
         }

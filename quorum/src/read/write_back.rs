@@ -1,7 +1,7 @@
 //! `WriteBack`: the record that a read writes to all replicas before it answers.
 
 use dunlin_protocol::register::RegisterReply;
-use dunlin_protocol::{Answer, Record, ReplicaSet, Status};
+use dunlin_protocol::{Answer, Level, Record, ReplicaSet, Status};
 
 use crate::target::Target;
 
@@ -10,8 +10,8 @@ use crate::target::Target;
 #[derive(Debug)]
 pub(super) struct WriteBack {
     pub(super) record: Record,
-    /// Replicas that hold exactly this record, as a plain one. In a keyspace without serial
-    /// operations, also those that hold a later one.
+    /// Replicas that hold exactly this record, as a plain one. Except at `serial`, also those
+    /// that hold a later one.
     pub(super) equal: ReplicaSet,
     /// Replicas that will not confirm it.
     pub(super) lost: ReplicaSet,
@@ -54,13 +54,13 @@ impl WriteBack {
         match answer {
             Answer::Reply(RegisterReply::Written { stamp })
                 if *stamp == self.record.stamp
-                    || *stamp > self.record.stamp && target.is_serial_off =>
+                    || *stamp > self.record.stamp && target.level != Level::Serial =>
             {
                 self.equal.insert(replica);
                 return true;
             }
-            // A higher stamp does not count: the record may have been overwritten before its own
-            // write began. Only where no proposer could end the read, it has to count.
+            // At `serial`, a higher stamp does not count: the record may have been overwritten
+            // before its own write began.
             Answer::Reply(RegisterReply::Written { .. } | RegisterReply::Refused { .. }) => {
                 self.contended = true
             }

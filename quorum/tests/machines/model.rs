@@ -140,7 +140,6 @@ impl<'a> Model<'a> {
     fn target(&self, level: Level, deadline: Tick) -> Target {
         Target {
             scope: Default::default(),
-            is_serial_off: false,
             quorums: self.quorums,
             replicas: self.replicas(),
             alive: self.quorums.all(),
@@ -313,7 +312,9 @@ impl<'a> Model<'a> {
                     self.counts.low_beside_pending += u32::from(pending);
                 }
             }
-            ReadEnding::GoSerial if self.is_plain() => {}
+            ReadEnding::GoSerial if self.is_plain() => {
+                panic!("seed {}: a read made the key serial", self.seed)
+            }
             ReadEnding::GoSerial => {
                 self.counts.serial_reads += 1;
                 self.begin_serial(started, None);

@@ -82,10 +82,20 @@ fn replicas_that_differ_are_made_equal_before_the_answer() {
 }
 
 #[test]
-fn a_write_back_that_meets_something_newer_begins_anew_and_then_goes_serial() {
+fn a_write_back_counts_newer_stamps_except_at_serial() {
     // 7 reaches a quorum before the write-back of 6.
     let history: &[(&[usize], RegisterRequest)] = &[(ALL, write(5)), (&[0], write(6))];
+    let once = [
+        (0, "value"),
+        (1, "head"),
+        (0, "write"),
+        (1, "write"),
+        (2, "write"),
+    ];
     Run::new(Cluster::after(3, history), "quorum", true)
+        .meanwhile(2, &[(&[1, 2], write(7))])
+        .check_found(&once, stamp(6), Ballot::ZERO);
+    Run::new(Cluster::after(3, history), "serial", true)
         .meanwhile(2, &[(&[1, 2], write(7))])
         .check_found(
             &[
@@ -375,7 +385,6 @@ fn a_holder_that_hangs_is_replaced() {
 fn too_few_alive() {
     let target = Target {
         scope: Default::default(),
-        is_serial_off: false,
         quorums: Quorums::majority(3),
         replicas: 3,
         alive: of(&[2]),

@@ -21,7 +21,6 @@ fn local(quorums: Quorums, near: usize) -> Target {
         level: Level::Quorum,
         deadline: DEADLINE,
         scope: Scope::Within(ReplicaSet::first(near)),
-        is_serial_off: false,
     }
 }
 

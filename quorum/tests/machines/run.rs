@@ -43,7 +43,6 @@ impl Run {
         let level: Level = level.parse().expect(level);
         let target = Target {
             scope: Default::default(),
-            is_serial_off: false,
             quorums: Quorums::majority(replicas),
             replicas,
             alive: ReplicaSet::first(replicas),

@@ -105,7 +105,6 @@ fn scan(replicas: usize, level: &str, limit: u32, after: Option<&str>) -> Scan {
     let level: Level = level.parse().expect(level);
     let target = Target {
         scope: Default::default(),
-        is_serial_off: false,
         quorums: Quorums::majority(replicas),
         replicas,
         alive: ReplicaSet::first(replicas),

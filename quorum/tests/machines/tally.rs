@@ -26,7 +26,6 @@ fn explore(kinds: usize, check: impl Fn(Target, &[usize])) {
                 level: level.parse().expect(level),
                 deadline: DEADLINE,
                 scope,
-                is_serial_off: false,
             };
             for number in 0..kinds.pow(replicas as u32) {
                 check(

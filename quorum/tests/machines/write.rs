@@ -41,7 +41,6 @@ fn write(quorums: Quorums, replicas: usize, alive: ReplicaSet, level: &str, rese
     let level: Level = level.parse().expect(level);
     let target = Target {
         scope: Default::default(),
-        is_serial_off: false,
         quorums,
         replicas,
         alive,

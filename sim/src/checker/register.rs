@@ -378,6 +378,9 @@ pub(crate) fn intervals(events: &[Event], until: u64) -> Vec<Interval<Operation>
                 continue;
             }
         }
+        if event.invoked_at <= serial_from(event) && reads_a_loser(event, &begun) {
+            continue;
+        }
         let kind = match event.is_plain_write() {
             false => Kind::Serial,
             true if reply.is_some()
@@ -412,6 +415,21 @@ pub(crate) fn intervals(events: &[Event], until: u64) -> Vec<Interval<Operation>
         narrow(&mut intervals);
     }
     intervals
+}
+
+/// Returns whether a quorum read has returned a plain write that had lost when it began: a higher
+/// stamp was generated before it (docs/protocol.md 1.6). Only the claims judge such a read.
+fn reads_a_loser(read: &Event, events: &[&Event]) -> bool {
+    let (Promise::Quorum, Some((_, Reply::Read { version, .. }))) = (read.promise, read.reply())
+    else {
+        return false;
+    };
+    let writes = || events.iter().filter(|it| it.is_plain_write());
+    writes().any(|lost| {
+        lost.op_id == version
+            && read.invoked_at < lost.invoked_at
+            && writes().any(|won| won.op_id > version && won.invoked_at < lost.invoked_at)
+    })
 }
 
 /// Narrows the times in which operations can have taken effect. Versions rise on the serial path

@@ -40,6 +40,7 @@ fn catchers(canary: Canary) -> &'static [Invariant] {
         Canary::FailedReadIsDamage | Canary::NoTopologyIsOffered => &[Invariant::Recovers],
         Canary::RecoverEvictsStrangers => &[Invariant::RecoverIsRight],
         Canary::RefusalLeavesProposal => &[Invariant::RefusalsHold],
+        Canary::ResendGetsNewId => &[Invariant::Linearizable],
         Canary::ChunksStayRotten => &[Invariant::AllIsWell],
         Canary::ClockStepIsAdopted => &[Invariant::TimeHolds],
         Canary::RemovalTrustsOneView => &[Invariant::RemovalsAreJustified],
@@ -73,6 +74,7 @@ pub(super) fn only(canary: Canary) -> Option<&'static [Part]> {
         Canary::RefusalLeavesProposal => {
             &[Part::Plain, Part::Serial, Part::Partitions, Part::Crashes]
         }
+        Canary::ResendGetsNewId => &[Part::Plain, Part::Resends],
         Canary::NothingIsShed => &[Part::Plain, Part::Overload],
         Canary::HungDiskIsHealthy | Canary::SickNodeVouches => &[Part::Plain, Part::SickNode],
         _ => return None,

@@ -108,6 +108,8 @@ parts! {
     SickNode = "sick-node",
     /// A client sends more than the nodes can take.
     Overload = "overload",
+    /// Writes with write ids, which a proxy sends twice.
+    Resends = "resends",
 }
 
 /// A set of parts.

@@ -47,7 +47,9 @@ pub(crate) fn files(folder: &Path, extension: &str) -> Vec<PathBuf> {
             let path = entry.expect("the folder can be read").path();
             let name = path.file_name().expect("entries have names");
             if path.is_dir() {
-                let is_source = name != "target" && !name.as_encoded_bytes().starts_with(b".");
+                let is_source = name != "target"
+                    && name != "node_modules"
+                    && !name.as_encoded_bytes().starts_with(b".");
                 folders.extend(is_source.then_some(path));
             } else if path.extension().is_some_and(|e| e == extension) {
                 files.push(path);

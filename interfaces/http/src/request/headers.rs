@@ -1,10 +1,10 @@
 //! Headers that would have no effect, or another one than the client expects.
 
 use axum::http::header::{
-    AUTHORIZATION, CONTENT_ENCODING, CONTENT_RANGE, IF_MATCH, IF_NONE_MATCH, IF_RANGE, RANGE,
-    TRANSFER_ENCODING,
+    ALLOW, AUTHORIZATION, CONTENT_ENCODING, CONTENT_RANGE, IF_MATCH, IF_NONE_MATCH, IF_RANGE,
+    ORIGIN, RANGE, TRANSFER_ENCODING,
 };
-use axum::http::{HeaderMap, HeaderName, Method, StatusCode};
+use axum::http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode};
 
 use super::{attributes, session};
 use crate::problem::Problem;
@@ -65,6 +65,16 @@ pub(crate) fn check(method: &Method, headers: &HeaderMap) -> Result<(), Problem>
             );
             return Err(Problem::invalid(message));
         }
+    }
+    Ok(())
+}
+
+/// Fails if a browser has sent a `POST` on a key. Any page can do that without a preflight.
+pub(crate) fn refuse_browser(headers: &HeaderMap) -> Result<(), Problem> {
+    if headers.contains_key(ORIGIN) {
+        let message = "POST on a key is not allowed with an Origin header: use PUT";
+        let problem = Problem::http(StatusCode::METHOD_NOT_ALLOWED, message);
+        return Err(problem.with_header(ALLOW, HeaderValue::from_static("GET,HEAD,PUT,DELETE")));
     }
     Ok(())
 }

@@ -1,13 +1,14 @@
-//! The header `Idempotency-Key` as the id of an operation (docs/protocol.md 2.1).
+//! `Idempotency-Key` or `write_id` as the id of an operation (docs/protocol.md 2.1).
 
 use std::time::{Duration, UNIX_EPOCH};
 
 use axum::http::{HeaderMap, HeaderValue};
-use dunlin_client::{Millis, OpId, Status};
+use dunlin_client::{Millis, OpId, Status, WriteId};
 use dunlin_protocol::{Times, parse_idempotency_key};
 use rustls::pki_types::UnixTime;
 
 use super::Query;
+use crate::id::Id;
 use crate::problem::Problem;
 
 const HEADER: &str = "idempotency-key";
@@ -30,6 +31,34 @@ pub(crate) fn of(headers: &HeaderMap) -> Result<Option<OpId>, Problem> {
     let id = parse_idempotency_key(text);
     id.map(Some)
         .map_err(|error| Problem::invalid(error.to_string()))
+}
+
+/// Takes the id of a single write.
+pub(crate) fn of_write(headers: &HeaderMap, query: &mut Query) -> Result<Option<Id>, Problem> {
+    let text = query.parsed::<String>("write_id")?;
+    either(of(headers)?, text.as_deref(), elapsed(query)?)
+}
+
+/// Takes the age of the request's write ids.
+pub(crate) fn elapsed(query: &mut Query) -> Result<Duration, Problem> {
+    Ok(Duration::from_millis(
+        query.integer("elapsed_millis")?.unwrap_or(0),
+    ))
+}
+
+/// Returns whichever id a write has.
+pub(crate) fn either(
+    key: Option<OpId>,
+    write_id: Option<&str>,
+    elapsed: Duration,
+) -> Result<Option<Id>, Problem> {
+    match (key, write_id) {
+        (key, None) => Ok(key.map(Id::Key)),
+        (None, Some(text)) => Ok(Some(Id::Write(WriteId::parse(text, elapsed)?))),
+        _ => Err(Problem::invalid(
+            "give either `write_id` or an Idempotency-Key",
+        )),
+    }
 }
 
 /// Fails if a request has the header, although it deletes again each time that it is sent.

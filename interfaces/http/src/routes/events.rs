@@ -24,6 +24,8 @@ use crate::problem::{Problem, json_line};
 
 /// Longest silence of a stream. Proxies give up after a minute, and some after half of one.
 const HEARTBEAT: Duration = Duration::from_secs(15);
+/// A healthy watch confirms its progress twice in this time.
+const MAX_LAG: Duration = Duration::from_secs(20);
 /// How often a stream without events checks its token.
 const CHECK_PERIOD: Duration = Duration::from_secs(2);
 /// A client that takes no event for this long is slow, and the pages that wait for it count in the
@@ -45,6 +47,7 @@ pub(super) struct Terms {
     pub(super) duration: Option<Duration>,
     /// Longest silence, if the client has asked for `heartbeat` events.
     pub(super) heartbeat: Option<Duration>,
+    pub(super) requires_quorum: bool,
     pub(super) pass: Pass,
     /// The [generation](dunlin_front::Link::generation) of the watch's client.
     pub(super) generation: u64,
@@ -122,6 +125,7 @@ impl Events {
             None => b":\n\n".to_vec(),
         };
         let (mut changes, mut beat) = (0, Instant::now() + heartbeat);
+        let mut stale_at = Instant::now() + MAX_LAG;
         while Some(changes) != self.terms.limit {
             let Some(permit) = self.reserve(out).await? else {
                 break;
@@ -135,6 +139,18 @@ impl Events {
             // The certificate of the old client expires sooner or later.
             if self.app.link.generation() != self.terms.generation {
                 break;
+            }
+            if let Some(Some(Ok(WatchEvent::Progress {
+                fresh: Some(age), ..
+            }))) = next
+            {
+                stale_at = stale_at.max(Instant::now() + MAX_LAG.saturating_sub(age));
+            }
+            // A backlog of changes delays the progress of a healthy watch.
+            let is_idle = matches!(next, None | Some(Some(Ok(WatchEvent::Progress { .. }))));
+            if self.terms.requires_quorum && is_idle && Instant::now() >= stale_at {
+                let message = "the watch may be missing writes: resume it at another node";
+                return Err(Problem::of(Status::Unavailable, message));
             }
             let text = match next {
                 Some(Some(next)) => {

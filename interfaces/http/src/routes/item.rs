@@ -13,6 +13,7 @@ use dunlin_protocol::{number_in, parse_duration, parse_ttl};
 use serde::{Deserialize, Serialize, Serializer};
 use utoipa::ToSchema;
 
+use crate::id::Id;
 use crate::json::{self, Attribute};
 use crate::line::Line;
 use crate::problem::{Problem, json_line};
@@ -27,6 +28,8 @@ pub(super) struct Item {
     /// What to do. Only the items of a batch have this field.
     #[serde(default, deserialize_with = "field::optional_word")]
     pub(super) op: Option<Op>,
+    /// Makes a write of a batch safe to retry, like the parameter of a single write.
+    pub(super) write_id: Option<String>,
     /// The key. Either this field or `key_base64` is required.
     key: Option<String>,
     /// The key in base64.
@@ -287,6 +290,11 @@ impl Item {
     /// Fails if a field does not belong to this kind of item.
     fn check_fields(&self, op: Op) -> Result<(), Problem> {
         use Op::{Append, Delete, Expire, Incr, Put};
+        if self.write_id.is_some() {
+            return Err(Problem::invalid(
+                "only a write in an HTTP batch has the field `write_id`",
+            ));
+        }
         let has_value = self.value.is_some() || self.value_base64.is_some();
         let has_old = self.if_value.is_some() || self.if_value_base64.is_some();
         let writes = &[Put, Delete, Incr, Append, Expire][..];
@@ -331,6 +339,7 @@ pub(super) struct Bounds {
     pub(super) timeout: Option<Duration>,
     /// Maximum length of a value that is read.
     pub(super) max_len: usize,
+    pub(super) id: Option<Id>,
 }
 
 impl Task {
@@ -358,7 +367,7 @@ impl Single {
             Ok(line) => (Status::Ok, line),
             Err(error) => (
                 error.status(),
-                json_line(&Problem::of_write(error, &refusal)).into(),
+                json_line(&Problem::of_write(error, &refusal, bounds.id)).into(),
             ),
         }
     }

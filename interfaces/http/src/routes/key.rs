@@ -18,7 +18,8 @@ use tokio::io::AsyncReadExt;
 use utoipa::ToSchema;
 
 use super::openapi::{
-    Choices, Conditional, KeyPath, NotWritten, Refused, Retries, WithReceipt, WithSession,
+    Choices, Conditional, Elapsed, KeyPath, NotWritten, Refused, Retries, WithReceipt, WithSession,
+    WithWriteId,
 };
 use super::value;
 use super::write::Plan;
@@ -176,6 +177,8 @@ pub(super) async fn get(
         WithReceipt,
         WithSession,
         Retries,
+        WithWriteId,
+        Elapsed,
         (
             "ttl" = Option<String>,
             Query,
@@ -285,12 +288,12 @@ async fn take_value(
     if let Some(len) = len {
         put = put.len(len);
     }
-    if let Some(op_id) = plan.op_id {
-        put = put.op_id(op_id);
+    if let Some(id) = plan.id {
+        put = put.op_id(id.op_id());
     }
     let refusal = Refusal::default();
     let uploaded = put.report_refusal(&refusal).upload().await;
-    uploaded.map_err(|error| failure.or(Problem::of_write(error.reason, &refusal)))
+    uploaded.map_err(|error| failure.or(Problem::of_write(error.reason, &refusal, plan.id)))
 }
 
 /// Deletes a value
@@ -298,7 +301,7 @@ async fn take_value(
     delete,
     path = "/v1/kv/{keyspace}/{key}",
     tag = "Keys",
-    params(KeyPath, Choices, WithReceipt, WithSession, Retries, Conditional),
+    params(KeyPath, Choices, WithReceipt, WithSession, Retries, WithWriteId, Elapsed, Conditional),
     responses(
         (status = 204, description = "The key has no value now"),
         NotWritten,

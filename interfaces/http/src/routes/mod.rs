@@ -12,6 +12,7 @@ mod delete_prefix;
 mod events;
 mod gate;
 mod health;
+mod hello;
 mod hot;
 mod insight;
 mod item;
@@ -95,7 +96,10 @@ pub(crate) fn router(front: Front) -> Router {
         stall_timeout: settings.stall_timeout,
         longest_timeout: settings.longest_timeout,
     }));
-    let key = get(key::get).put(key::put).delete(key::delete);
+    let key = get(key::get)
+        .put(key::put)
+        .post(key::put)
+        .delete(key::delete);
     Router::new()
         .route("/v1/kv/{keyspace}/{*key}", key.clone())
         // Without a key, it says what is wrong.
@@ -106,6 +110,7 @@ pub(crate) fn router(front: Front) -> Router {
                 .post(post::post)
                 .delete(delete_prefix::delete_prefix),
         )
+        .route("/v1/hello/{keyspace}", get(hello::hello))
         .route("/v1/locks/{keyspace}", post(locks::post))
         .route("/v1/count/{keyspace}", get(count::count))
         .route("/v1/watch/{keyspace}/{*key}", get(watch::key))

@@ -22,6 +22,7 @@ use crate::problem::Problem;
         super::key::get,
         super::key::put,
         super::key::delete,
+        super::hello::hello,
         super::scan::list,
         super::count::count,
         super::delete_prefix::delete_prefix,
@@ -143,6 +144,25 @@ pub(super) struct Retries {
     idempotency_key: Option<String>,
 }
 
+/// The id of a write that may be sent again, and stay plain.
+#[derive(IntoParams)]
+#[into_params(parameter_in = Query)]
+#[expect(dead_code, reason = "this only describes it")]
+pub(super) struct WithWriteId {
+    /// `TIME.RANDOM.BASIS`, from `/v1/hello/{keyspace}` and 16 random hex digits. Like an
+    /// `Idempotency-Key`, but unconditional puts and deletes keep their level and run no Paxos.
+    write_id: Option<String>,
+}
+
+/// The age of write ids.
+#[derive(IntoParams)]
+#[into_params(parameter_in = Query)]
+#[expect(dead_code, reason = "this only describes it")]
+pub(super) struct Elapsed {
+    /// Milliseconds since the write id was generated, by the client's monotonic clock.
+    elapsed_millis: Option<u64>,
+}
+
 /// Conditions on the version of a key (RFC 9110, section 13).
 #[derive(IntoParams)]
 #[into_params(parameter_in = Header)]
@@ -256,6 +276,7 @@ fn complete(document: &mut Value) {
     let mut headers = json!({
         "X-Dunlin-Session": header("The token, if there is a session"),
         "X-Dunlin-Receipt": header("With `receipt=true`, what the cluster did"),
+        "Dunlin-Clock": header("The time in microseconds that later write ids must exceed"),
         "Dunlin-Keyspace-Id": header("The keyspace that the name refers to"),
     });
     let paths = &mut document["paths"];
@@ -270,6 +291,9 @@ fn complete(document: &mut Value) {
     // Any type is accepted, but generated clients would send `*/*` as it stands.
     let bytes = json!({"schema": {"type": "string", "format": "binary"}});
     key["put"]["requestBody"]["content"] = json!({"application/octet-stream": bytes});
+    key["post"] = key["put"].clone();
+    key["post"]["operationId"] = "put_once".into();
+    key["post"]["summary"] = "Stores a value like PUT, but proxies do not resend it".into();
     key["head"]["operationId"] = "head".into();
     for status in ["200", "206"] {
         // Generators use the first type. JSON is a stored document, attributes or an outcome.

@@ -21,8 +21,8 @@ use utoipa::ToSchema;
 use super::batch::{self, Batch, Results, Terms};
 use super::item::{Item, Op};
 use super::openapi::{
-    Choices, KeyspacePath, NoKeyspace, NotJson, NotWritten, Refused, Retries, WithReceipt,
-    WithSession,
+    Choices, Elapsed, KeyspacePath, NoKeyspace, NotJson, NotWritten, Refused, Retries, WithReceipt,
+    WithSession, WithWriteId,
 };
 use super::{App, TIMEOUT, json_response, unknown};
 use crate::problem::Problem;
@@ -78,7 +78,7 @@ pub(super) async fn post(
     post,
     path = "/v1/kv/{keyspace}:batch",
     tag = "Keyspaces",
-    params(KeyspacePath, Choices, WithSession, Retries),
+    params(KeyspacePath, Choices, WithSession, Retries, Elapsed),
     request_body = Batch,
     responses(
         (status = 200, description = "The result of each item", body = Results),
@@ -109,6 +109,10 @@ pub(super) async fn batch(
     let (head, body) = request.into_parts();
     let mut query = Query::of(head.uri.query())?;
     let (level, timeout) = (query.level()?, query.timeout(app.longest_timeout)?);
+    let (elapsed, arrived) = (
+        operation_id::elapsed(&mut query)?,
+        tokio::time::Instant::now(),
+    );
     query.end()?;
     headers::refuse_conditions(&head.headers, IN_THE_BODY)?;
     let op_id = operation_id::of(&head.headers)?;
@@ -130,7 +134,7 @@ pub(super) async fn batch(
     // A silent node must leave time for the items. A retry may belong to a former keyspace.
     let soon = Deadline::after(deadline.left() / 4);
     if let Ok(Err(error)) = soon.bound(Box::pin(client.resolve_keyspace())).await
-        && (op_id.is_none() || error.is_keyspace_changed())
+        && (op_id.is_none() && !batch.has_write_ids() || error.is_keyspace_changed())
     {
         return Err(error.into());
     }
@@ -146,6 +150,7 @@ pub(super) async fn batch(
     let terms = Terms {
         level,
         op_id,
+        elapsed: elapsed + arrived.elapsed(),
         has_session: session::Session::of(&head.extensions).is_some(),
         deadline: timeout.map(|_| deadline),
     };
@@ -173,6 +178,8 @@ pub(super) async fn batch(
         WithReceipt,
         WithSession,
         Retries,
+        WithWriteId,
+        Elapsed,
     ),
     request_body = Item,
     responses(
@@ -194,6 +201,7 @@ pub(super) async fn write(
     let mut query = Query::of(head.uri.query())?;
     let timeout = query.timeout(app.longest_timeout)?.unwrap_or(TIMEOUT);
     let (level, wants_receipt) = (query.level()?, query.wants_receipt()?);
+    let id = operation_id::of_write(&head.headers, &mut query)?;
     query.end()?;
     headers::refuse_conditions(&head.headers, IN_THE_BODY)?;
     let mut deadline = Deadline::after(timeout);
@@ -205,11 +213,11 @@ pub(super) async fn write(
     let (item, _, _parsed): (Item, _, _) = deadline.suspend(receiving).await?;
     let reserved = budget.until(deadline).reserve_more(item.memory()).await?;
     let mut write = item.write(op, &client)?.consistency(level);
-    if let Some(op_id) = operation_id::of(&head.headers)? {
+    if let Some(id) = id {
         if let Some(now) = client.cluster_time() {
-            operation_id::check(op_id, now)?;
+            operation_id::check(id.op_id(), now)?;
         }
-        write = write.op_id(op_id);
+        write = id.attach(write);
     }
     let refusal = Refusal::default();
     let write = write.timeout(deadline.left()).report_refusal(&refusal);
@@ -220,7 +228,7 @@ pub(super) async fn write(
             version: written.version.to_string(),
         })
     });
-    let answer = answer.map_err(|error| Problem::of_write(error, &refusal));
+    let answer = answer.map_err(|error| Problem::of_write(error, &refusal, id));
     // The body keeps the memory, because a problem may show the current value.
     let hold = move |error| {
         let _ = &reserved;

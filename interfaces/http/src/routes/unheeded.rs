@@ -22,7 +22,13 @@ fn is_empty(body: &[u8]) -> bool {
 /// Checks the headers of every request, and that reads and deletes have no body.
 pub(super) async fn refuse(app: &App, request: &mut Request) -> Result<(), Problem> {
     let method = request.method().clone();
-    headers::check(&method, request.headers())?;
+    let key_path = request.uri().path().strip_prefix("/v1/kv/");
+    if method == Method::POST && key_path.is_some_and(|it| it.contains('/')) {
+        headers::refuse_browser(request.headers())?;
+        headers::check(&Method::PUT, request.headers())?;
+    } else {
+        headers::check(&method, request.headers())?;
+    }
     let needs_none = [Method::GET, Method::HEAD, Method::DELETE].contains(&method);
     if needs_none && !request.body().is_end_stream() {
         let body = std::mem::replace(request.body_mut(), Body::empty());

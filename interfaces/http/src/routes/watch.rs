@@ -54,6 +54,9 @@ struct Watching {
     /// dead connection. At least `500ms`. Default: a comment line after 15 s.
     #[param(pattern = "^[1-9][0-9]?s$", example = "1s")]
     heartbeat: Option<String>,
+    /// With `true`, the stream fails with `UNAVAILABLE` once it is 20 s behind the quorum's writes,
+    /// so that the client can leave an isolated node.
+    require_quorum: Option<bool>,
     /// Timeout for establishing the watch, at most `60s`. Default: `5s`.
     #[param(pattern = "^[1-9][0-9]{0,3}ms$|^([1-9]|[1-5][0-9]|60)s$")]
     timeout: Option<String>,
@@ -149,6 +152,7 @@ async fn answer(
     let (limit, duration) = (query.integer::<u64>("limit")?, query.duration("duration")?);
     let timeout = query.timeout(app.longest_timeout)?;
     let heartbeat = query.duration("heartbeat")?;
+    let requires_quorum = query.flag("require_quorum")?;
     query.end()?;
     if heartbeat.is_some_and(|period| period < MIN_HEARTBEAT) {
         return Err(Problem::invalid("`heartbeat` is at least 500ms"));
@@ -187,6 +191,7 @@ async fn answer(
         limit,
         duration,
         heartbeat,
+        requires_quorum,
         pass,
         generation,
     };

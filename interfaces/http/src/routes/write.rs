@@ -5,12 +5,13 @@ use std::time::Duration;
 use axum::http::request::Parts;
 use bytes::Bytes;
 use dunlin_client::{
-    Client, Condition, Consistency, Error, Key, Level, OpId, Refusal, RegionalReceipt, Stamp,
-    Status, Write,
+    Client, Condition, Consistency, Error, Key, Level, Refusal, RegionalReceipt, Stamp, Status,
+    Write,
 };
 use dunlin_front::Deadline;
 
 use super::{App, TIMEOUT};
+use crate::id::Id;
 use crate::problem::Problem;
 use crate::receipt;
 use crate::request::{Conditions, Evaluation, Query, operation_id};
@@ -22,7 +23,7 @@ pub(super) struct Plan {
     pub(super) timeout: Duration,
     pub(super) deadline: Deadline,
     conditions: Conditions,
-    pub(super) op_id: Option<OpId>,
+    pub(super) id: Option<Id>,
     wants_receipt: bool,
 }
 
@@ -48,7 +49,7 @@ impl Plan {
             timeout,
             deadline: Deadline::after(timeout),
             conditions: Conditions::of(&head.headers)?,
-            op_id: operation_id::of(&head.headers)?,
+            id: operation_id::of_write(&head.headers, &mut query)?,
             wants_receipt: query.wants_receipt()?,
         };
         query.end()?;
@@ -64,7 +65,7 @@ impl Plan {
         }
         self.check_serial(client).await?;
         // A write that is sent again may have changed the version itself.
-        if self.op_id.is_some() {
+        if self.id.is_some() {
             return Ok(());
         }
         let current = self.current(client).await?;
@@ -117,13 +118,13 @@ impl Plan {
         write: Write,
         receipt: &mut Option<RegionalReceipt>,
     ) -> Result<Done, Problem> {
-        if let Some(op_id) = self.op_id
+        if let Some(op_id) = self.id.map(Id::op_id)
             && let Some(now) = client.cluster_time()
         {
             operation_id::check(op_id, now)?;
         }
         let mut condition = self.conditions.first();
-        let is_derived = self.op_id.is_some() && !self.conditions.is_first_final();
+        let is_derived = self.id.is_some() && !self.conditions.is_first_final();
         if is_derived {
             // A write with an id of its own has only one try, so it needs the right condition.
             self.check_serial(client).await?;
@@ -138,7 +139,7 @@ impl Plan {
         loop {
             let left = self.deadline.left();
             if left.is_zero() {
-                return Err(Problem::not_sent(Status::Overloaded, self.op_id, too_late));
+                return Err(Problem::not_sent(Status::Overloaded, self.id, too_late));
             }
             too_late = "other clients kept changing the key: try again";
             let is_new = self.is_creation(condition.as_ref());
@@ -151,8 +152,8 @@ impl Plan {
                 }
                 attempt = attempt.condition(condition);
             }
-            if let Some(op_id) = self.op_id {
-                attempt = attempt.op_id(op_id);
+            if let Some(id) = self.id {
+                attempt = id.attach(attempt);
             }
             let refusal = Refusal::default();
             let attempt = attempt.report_refusal(&refusal);
@@ -166,13 +167,13 @@ impl Plan {
                     });
                 }
                 Err(Error::Precondition { current, .. }) => current,
-                Err(error) => return Err(Problem::of_write(error, &refusal)),
+                Err(error) => return Err(Problem::of_write(error, &refusal, self.id)),
             };
             condition = self.conditions.next(current);
             if condition.is_none() {
                 return Err(Problem::precondition(current));
             }
-            if self.op_id.is_some() {
+            if self.id.is_some() {
                 // It is decided that this id never takes effect.
                 let message = "another client changed the key meanwhile: send the write again \
                                with a new Idempotency-Key";
@@ -186,6 +187,6 @@ impl Plan {
         // A write that is sent again may have succeeded before, under another condition. Only
         // `If-None-Match: *` allows no other.
         condition == Some(&Condition::Absent)
-            && (self.op_id.is_none() || self.conditions.only_create())
+            && (self.id.is_none() || self.conditions.only_create())
     }
 }

@@ -119,8 +119,8 @@ fn a_batch_has_a_result_for_each_item() {
     assert_eq!(results[3]["code"], "PRECONDITION_FAILED");
     assert_eq!(results[4]["status"], 412);
     assert_eq!(
-        post(&mut http, "batch", &json!({"items": []})),
-        json!({"results": []})
+        post(&mut http, "batch", &json!({"items": []}))["results"],
+        json!([])
     );
 
     let many: Vec<_> = (0..1_000)

@@ -23,3 +23,4 @@ mod streams;
 mod time_limits;
 mod unheeded;
 mod watches;
+mod write_ids;

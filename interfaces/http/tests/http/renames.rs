@@ -3,6 +3,7 @@
 use dunlin_client::Client;
 
 use crate::client::Setup;
+use crate::write_ids::id_in;
 
 const ID: &str = "Dunlin-Keyspace-Id";
 const JSON: (&str, &str) = ("Content-Type", "application/json");
@@ -164,4 +165,25 @@ async fn a_condition_is_not_refused_for_a_setting_of_the_former_keyspace() {
     let (etags, id) = (etags.join(", "), admin.draw_op_id().to_string());
     let headers = [("If-Match", &*etags), ("Idempotency-Key", &*id)];
     http.send("PUT", "/v1/kv/off/a", &headers, b"1").expect(204);
+}
+
+#[tokio::test]
+async fn only_a_write_id_from_before_a_swap_is_looked_for_in_the_former_keyspace() {
+    let setup = Setup::new();
+    let (admin, mut http) = (prepare(&setup).await, setup.connect());
+    let old = format!("/v1/kv/live/a?write_id={}", id_in(&mut http, "live", 0));
+    http.send("PUT", &old, &[], b"1").expect(204);
+    swap(&admin).await;
+    http.send("PUT", &old, &[], b"1").expect(204);
+    assert_eq!(http.send("GET", "/v1/kv/live/a", &[], b"").text(), "other");
+
+    let new = format!("/v1/kv/live/b?write_id={}", id_in(&mut http, "live", 0));
+    http.send("PUT", &new, &[], b"2").expect(204);
+    let plain = http.send("PUT", "/v1/kv/other/b?receipt=true", &[], b"3");
+    assert!(
+        !plain
+            .header("x-dunlin-receipt")
+            .expect("set")
+            .contains("serial")
+    );
 }

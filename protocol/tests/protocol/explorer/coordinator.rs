@@ -193,7 +193,6 @@ impl Coordinator {
         let tick = Tick(0);
         let target = |level| Target {
             scope: Default::default(),
-            is_serial_off: false,
             quorums,
             replicas: all.len(),
             alive: all,

@@ -188,7 +188,6 @@ impl Key {
     fn read_only(&mut self) -> Option<u32> {
         let target = Target {
             scope: Default::default(),
-            is_serial_off: false,
             quorums: self.quorums,
             replicas: self.replicas.len(),
             alive: self.quorums.all(),

@@ -163,3 +163,25 @@ fn a_key_is_plain_again_only_if_it_was_collected() {
     assert_eq!(verdict_after(Call::Delete, &[2_000]), broken, "too late");
     assert_eq!(verdict_after(Call::Put(5), &[]), broken, "it has a value");
 }
+
+#[test]
+fn only_an_overlapping_quorum_read_may_return_a_write_that_had_lost() {
+    let read = |when| serial(3, when, Call::Read, is(2, 5));
+    for (read, is_legal) in [
+        (quorum(read((0, 90))), true),
+        (read((0, 90)), false),
+        (quorum(read((25, 90))), false),
+    ] {
+        let mut events = [
+            read,
+            plain_put(1, (10, 20), 1, 7),
+            plain_put(2, (30, 40), 2, 5),
+        ];
+        events.sort_by_key(|it| it.invoked_at);
+        assert_eq!(
+            crate::checker::check(&events.into_iter().collect()).is_ok(),
+            is_legal,
+            "{read:?}"
+        );
+    }
+}

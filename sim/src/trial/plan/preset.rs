@@ -63,7 +63,7 @@ impl Preset {
             Part::Ttls | Part::Scans | Part::Noise | Part::Pauses | Part::Clocks | Part::Disks => {
                 0.65
             }
-            Part::Batches => 0.5,
+            Part::Batches | Part::Resends => 0.5,
             Part::Sessions if has_regions => 0.65,
             Part::Regions => 0.15 + density,
             Part::Absence if self.days.is_some() => 0.6,

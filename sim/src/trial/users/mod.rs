@@ -10,6 +10,7 @@ pub(super) mod locks;
 #[cfg(feature = "redis")]
 pub(super) mod redis;
 mod remote_locks;
+mod resends;
 #[cfg(feature = "s3")]
 pub(super) mod s3;
 mod scan;

@@ -5,11 +5,12 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use dunlin_client::Client;
-use dunlin_protocol::{Consistency, Level, OpId, Outcome, Status, Tick, Topology};
+use dunlin_client::{Client, WriteId};
+use dunlin_protocol::{Action, Consistency, Level, OpId, Outcome, Status, Tick, Topology};
 
 use super::batch::{call_concurrently, call_many};
 use super::call::{Ended, call, failed};
+use super::resends;
 use super::tap::Tap;
 use super::workload::{Phase, UserStep, Workload};
 use crate::faults::Fault;
@@ -251,6 +252,19 @@ impl User {
         }
     }
 
+    /// Returns the id and the delay of a write that is sent twice. Chunks would make it serial.
+    fn resend(&mut self, intents: &[Intent]) -> Option<(WriteId, Duration)> {
+        let is_whole = matches!(intents, [Intent { action: Action::Write { mutation, .. }, .. }] if mutation.byte_len() <= CHUNK_LEN as usize);
+        if !(is_whole && self.journal.plan.parts.has(Part::Resends) && self.random.chance(0.4)) {
+            return None;
+        }
+        let mean = Duration::from_millis(self.random.weighted(&[(1, 2), (2, 100)]));
+        Some((
+            resends::write_id(&self.client, &mut self.random)?,
+            self.random.exponential(mean),
+        ))
+    }
+
     /// Makes one operation, or a batch of operations on different keys.
     async fn operate(&mut self, intents: Vec<Intent>) {
         let (journal, client, timeout) = (
@@ -267,6 +281,7 @@ impl User {
         } else {
             OpId::ZERO
         };
+        let resend = self.resend(&intents).filter(|_| !has_own_id);
         let before = Vec::from_iter(
             intents
                 .iter()
@@ -275,7 +290,19 @@ impl User {
         self.tap.clear();
         let (sent, invoked) = (client.attempts_sent(), journal.stamp());
         let ended = match &intents[..] {
-            [intent] => vec![call(&client, name(intent), intent, own_id, timeout).await],
+            [intent] => vec![match resend {
+                Some(it) => {
+                    Box::pin(resends::call_twice(
+                        &client,
+                        name(intent),
+                        intent,
+                        it,
+                        timeout,
+                    ))
+                    .await
+                }
+                None => call(&client, name(intent), intent, own_id, timeout).await,
+            }],
             _ if sent % 2 == 0 => call_concurrently(&client, &journal, &intents, timeout).await,
             _ => call_many(&client, &journal, &intents, timeout).await,
         };
@@ -297,6 +324,9 @@ impl User {
             if status == Status::NotFound {
                 outcome.version = heard.version;
             }
+            if resend.is_some() && status == Status::Ok {
+                journal.act(Part::Resends);
+            }
             self.workload.learn(&intent, &outcome);
             let is_refused =
                 status == Status::InvalidLevel && !(was_allowed && self.is_allowed(&intent));
@@ -304,7 +334,7 @@ impl User {
             let op = OpRecord {
                 session: Some(self.session),
                 op_id: op_id.max(own_id),
-                has_own_id,
+                has_own_id: has_own_id || resend.is_some(),
                 attempts,
                 // Stamps run ahead of the time by some nanoseconds.
                 may_be_retried: (journal.net.world().ruled_out_at())

@@ -4,6 +4,7 @@ mod run;
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
+use std::time::Duration;
 
 use axum::Extension;
 use axum::body::Body;
@@ -22,7 +23,9 @@ use utoipa::ToSchema;
 use self::run::Run;
 use super::item::{Bounds, Item, ItemResult, Op, Task, VALUE_BYTES};
 use super::session::TokenInBody;
+use crate::id::Id;
 use crate::problem::Problem;
+use crate::request::operation_id;
 
 /// Maximum number of items.
 const MAX_ITEMS: usize = 1_000;
@@ -76,6 +79,10 @@ impl Batch {
         self.items.iter().any(|item| item.op != Some(Op::Get))
     }
 
+    pub(super) fn has_write_ids(&self) -> bool {
+        self.items.iter().any(|item| item.write_id.is_some())
+    }
+
     /// Returns how much memory the requests take that are in flight at the same time.
     pub(super) fn memory(&self) -> usize {
         let all: usize = self.items.iter().map(Item::memory).sum();
@@ -89,6 +96,8 @@ pub(super) struct Terms {
     pub(super) level: Option<Consistency>,
     /// The id of the first write of each key.
     pub(super) op_id: Option<OpId>,
+    /// The age of the items' write ids.
+    pub(super) elapsed: Duration,
     /// Whether the answer ends with the token of the session.
     pub(super) has_session: bool,
     /// The end of the whole batch, if the request names a time limit.
@@ -103,6 +112,8 @@ pub(super) struct Results {
     /// The token for `X-Dunlin-Session`, if the request has a session. It is in the body because
     /// the headers are sent before the items complete.
     session: Option<String>,
+    /// Like the header `Dunlin-Clock`, after the last item.
+    clock: u64,
 }
 
 /// A read or a write, as JSON describes it for a batch. `dunlin batch` carries out any number of
@@ -136,6 +147,7 @@ impl BatchItem {
             level,
             timeout: None,
             max_len: OWN_VALUE_BYTES,
+            id: None,
         };
         let (status, line) = self.0.into_single(client).carry_out(bounds).await;
         (status, Vec::from_iter(line).concat())
@@ -159,7 +171,7 @@ pub(super) fn answer(
     // A mistake in one item is no reason to carry out the others.
     let mut next_ids = BTreeMap::new();
     let tasks = batch.items.into_iter().enumerate().map(|(at, item)| {
-        let task = check(item, &client, terms.op_id, &mut next_ids);
+        let task = check(item, &client, terms, &mut next_ids);
         task.map_err(|problem| problem.at(&format!("items[{at}]")))
     });
     let mut checked = Vec::with_capacity(tasks.len());
@@ -189,19 +201,22 @@ pub(super) fn answer(
 /// Checks an item. If the batch has an id, a write gets one by its place among the writes of its
 /// key. `next_ids` has the next one for each key.
 fn check(
-    item: Item,
+    mut item: Item,
     client: &Client,
-    first_id: Option<OpId>,
+    terms: Terms,
     next_ids: &mut BTreeMap<Bytes, OpId>,
-) -> Result<(Task, Option<OpId>), Problem> {
-    let named = first_id.map(|id| (id, item.key()));
-    match (item.check(client)?, named) {
-        (Task::Write(write), Some((first_id, key))) => {
-            let next = next_ids.entry(key?).or_insert(first_id);
-            let op_id = *next;
-            *next = OpId::from_bits(op_id.to_bits().wrapping_add(ID_STEP));
-            Ok((Task::Write(write.op_id(op_id)), Some(op_id)))
-        }
+) -> Result<(Task, Option<Id>), Problem> {
+    let is_write = item.op != Some(Op::Get);
+    let write_id = item.write_id.take_if(|_| is_write);
+    let mut id = operation_id::either(terms.op_id, write_id.as_deref(), terms.elapsed)?;
+    if let Some(Id::Key(op_id)) = id.as_mut().filter(|_| is_write) {
+        let next = next_ids.entry(item.key()?).or_insert(*op_id);
+        *op_id = *next;
+        *next = OpId::from_bits(op_id.to_bits().wrapping_add(ID_STEP));
+    }
+    match (item.check(client)?, id) {
+        (Task::Write(write), Some(id)) => Ok((Task::Write(id.attach(write)), Some(id))),
+
         (task, _) => Ok((task, None)),
     }
 }

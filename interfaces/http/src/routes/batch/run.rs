@@ -7,7 +7,7 @@ use std::task::Poll;
 use std::time::Duration;
 
 use bytes::Bytes;
-use dunlin_client::{Batched, Client, Error, Found, InOrder, OpId, Status, Written, boxed};
+use dunlin_client::{Batched, Client, Error, Found, InOrder, Status, WriteId, Written, boxed};
 use dunlin_front::{Boxed, Deadline, Pass};
 use dunlin_protocol::message::Batch;
 use http_body_util::channel::{SendError, Sender};
@@ -15,6 +15,7 @@ use serde::Serialize;
 use tokio::time::Instant;
 
 use super::{MAX_IN_FLIGHT, Terms};
+use crate::id::Id;
 use crate::line::Line;
 use crate::problem::{Problem, json_line};
 use crate::routes::TIMEOUT;
@@ -71,7 +72,7 @@ impl Run {
     /// client has gone.
     pub(super) async fn carry_out(
         mut self,
-        tasks: Vec<(Task, Option<OpId>)>,
+        tasks: Vec<(Task, Option<Id>)>,
     ) -> Result<(), SendError> {
         let (mut tasks, mut is_first) = (tasks.into_iter(), true);
         self.buffer.reserve(FRAME_BYTES.min(256 * tasks.len()));
@@ -91,29 +92,31 @@ impl Run {
             self.buffer
                 .extend(format!(",\"session\":\"{token}\"").bytes());
         }
-        self.buffer.extend(b"}\n");
+        let clock = WriteId::floor(&self.client);
+        self.buffer
+            .extend(format!(",\"clock\":{clock}}}\n").bytes());
         self.flush().await
     }
 
     /// Sends the next tasks as batches.
     async fn send_slice(
         &mut self,
-        tasks: &mut std::vec::IntoIter<(Task, Option<OpId>)>,
+        tasks: &mut std::vec::IntoIter<(Task, Option<Id>)>,
     ) -> InOrder<Ended> {
         let (limits, mut results) = (&self.limits, InOrder::new(MAX_IN_FLIGHT));
         let (level, timeout) = (limits.terms.level, limits.timeout());
         if timeout.is_zero() || limits.pass.check().is_err() {
             // Each single request says why it does not begin.
-            for (task, op_id) in tasks {
+            for (task, id) in tasks {
                 let single = Batched::Single(Box::new(task.into_single(&self.client)));
-                results.push(single, Ended::Written, |it| limits.single(*it, op_id));
+                results.push(single, Ended::Written, |it| limits.single(*it, id));
             }
             return results;
         }
         let count = tasks.len().min(Batch::MAX_KEYS);
         let (mut keys, mut writes, mut order) = (Vec::new(), Vec::new(), Vec::with_capacity(count));
-        for (task, op_id) in tasks.take(count) {
-            order.push((matches!(task, Task::Get(_)), op_id));
+        for (task, id) in tasks.take(count) {
+            order.push((matches!(task, Task::Get(_)), id));
             match task {
                 Task::Get(key) => keys.push(key),
                 Task::Write(write) => {
@@ -127,19 +130,19 @@ impl Run {
         let (written, read) = tokio::join!(biased; Client::start_batch(writes), reading);
         self.denial = limits.pass.check().err().map(Problem::from);
         let (mut written, mut read) = (written.into_iter(), read.into_iter());
-        for (is_read, op_id) in order {
+        for (is_read, id) in order {
             if is_read {
                 results.push(
                     read.next().expect("each key has a result"),
                     |found| Ended::Read(limits.check_time(found, began, timeout)),
-                    |get| limits.single(Single::Get(get), op_id),
+                    |get| limits.single(Single::Get(get), id),
                 );
             } else {
                 let own = limits.clone();
                 results.push_started(
                     written.next().expect("each write has a result"),
                     move |written| Ended::Written(own.check_time(written, began, timeout)),
-                    |write| limits.single(Single::Write(write), op_id),
+                    |write| limits.single(Single::Write(write), id),
                 );
             }
         }
@@ -249,28 +252,29 @@ impl Limits {
         }
     }
 
-    fn single(self: &Arc<Self>, single: Single, op_id: Option<OpId>) -> Boxed<'static, Ended> {
+    fn single(self: &Arc<Self>, single: Single, id: Option<Id>) -> Boxed<'static, Ended> {
         let (limits, is_read) = (self.clone(), matches!(single, Single::Get(_)));
         boxed(async move {
-            let line = boxed(limits.send(single, op_id)).await;
+            let line = boxed(limits.send(single, id)).await;
             Ended::Singly { line, is_read }
         })
     }
 
     /// Sends a single request, unless the caller has lost access or the batch has timed out.
-    async fn send(&self, single: Single, op_id: Option<OpId>) -> Line {
+    async fn send(&self, single: Single, id: Option<Id>) -> Line {
         if let Err(problem) = self.pass.check().map_err(Problem::from) {
             return json_line(&problem).into();
         }
         let (began, timeout) = (Instant::now(), self.timeout());
         if timeout.is_zero() {
             let message = "the batch timed out before this item began";
-            return json_line(&Problem::not_sent(Status::ReadTimeout, op_id, message)).into();
+            return json_line(&Problem::not_sent(Status::ReadTimeout, id, message)).into();
         }
         let bounds = Bounds {
             level: self.terms.level,
             timeout: Some(timeout),
             max_len: VALUE_BYTES,
+            id,
         };
         let (status, line) = single.carry_out(bounds).await;
         self.note_end(status, began, timeout);

@@ -11,7 +11,6 @@ use dunlin_protocol::{
 use dunlin_protocol::{Consistency, Version};
 
 use super::quotas::least_value_len;
-use super::reply::undecided;
 use super::selection::serial_is_off;
 use super::{Context, Coordinator, Request, Requester};
 use crate::core::shares::Claim;
@@ -373,8 +372,11 @@ pub(super) fn check_value(
     };
     let (name, most) = (&keyspace.name, keyspace.max_value_len);
     let message = format!("`{name}` takes values of up to {most} bytes, not {len}");
-    // An earlier attempt may have been applied before the limit was lowered.
-    Err(undecided(Status::ValueTooLarge, message, is_retry))
+    Err(if is_retry {
+        Outcome::too_large_now(message)
+    } else {
+        Outcome::because(Status::ValueTooLarge, message)
+    })
 }
 
 pub(super) fn keyspace_of(id: KeyspaceId, topology: &Topology) -> Result<&Keyspace, Outcome> {

@@ -222,6 +222,8 @@ impl Coordinator {
                 self.seek_session_version(number, cx)
             }
             Ending::Write(WriteEnding::GoSerial { tried }) => {
+                flight.is_restarted |= tried;
+                let tried = tried || flight.operation.tried;
                 self.start_serial(number, tried, cx);
             }
             Ending::Read(ReadEnding::GoSerial) => self.start_serial(number, false, cx),
@@ -268,11 +270,9 @@ impl Coordinator {
             return;
         }
         self.finished += 1;
-        let is_shed_late = flight.is_restarted
-            && flight.operation.is_foreign
-            && flight.operation.action.is_write()
-            && outcome.status == Status::Overloaded;
-        if flight.in_doubt && !is_answer(outcome.status) || is_shed_late {
+        let has_sent =
+            flight.is_restarted && flight.operation.tried && flight.operation.action.is_write();
+        if (flight.in_doubt || has_sent) && !is_answer(outcome.status) {
             // A refusal says nothing about what was sent before.
             outcome = Outcome::because(reply::timeout(true), outcome.message);
         }

@@ -79,6 +79,17 @@ pub(super) struct SerialNotes {
 }
 
 impl Flight {
+    /// Whether it is a write that only its requester has tried before. The requester knows that a
+    /// refusal covers only this attempt, so it can be told the cause (docs/protocol.md 2.1).
+    pub(super) fn is_clean_retry(&self, cx: &super::Context<'_>) -> bool {
+        self.operation.tried
+            && self.operation.action.is_write()
+            && !self.in_doubt
+            && !self.is_restarted
+            && matches!(self.requester, Requester::Client(_) | Requester::Peer(_))
+            && cx.has_version(dunlin_protocol::Version::OVERLOAD)
+    }
+
     /// Returns whether a read that finds an expired record needs a proposer, which decides that the
     /// record has expired.
     ///

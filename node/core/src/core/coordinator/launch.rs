@@ -83,7 +83,7 @@ impl Coordinator {
                 &flight.selection,
                 &requests.list,
                 deadline,
-                tried,
+                tried && !flight.is_clean_retry(cx),
                 cx,
             ),
         };

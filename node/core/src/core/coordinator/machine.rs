@@ -127,7 +127,7 @@ pub(super) fn plain_machine(
     if is_serial(operation, selection) {
         return None;
     }
-    let target = selection.target(operation.keyspace, list, deadline, cx);
+    let target = selection.target(list, deadline, cx);
     // However slow a replica has been, enough time must be left to do without it.
     let longest_wait = deadline.since(cx.now.tick) / 4;
     match &operation.action {

@@ -69,6 +69,7 @@ pub(super) fn send_body(caller: Caller, mut body: ReplyBody, cx: &mut Context<'_
     }
     let held = cx.now.tick.since(caller.since);
     let status = match &body {
+        ReplyBody::Outcome(outcome) if outcome.is_too_large_now() => Status::ValueTooLarge,
         ReplyBody::Outcome(outcome) | ReplyBody::Receipted(outcome, _) => outcome.status,
         _ => Status::Ok,
     };

@@ -207,13 +207,7 @@ impl Selection {
     }
 
     /// Returns what a machine needs to know of the selection.
-    pub(super) fn target(
-        &self,
-        keyspace: KeyspaceId,
-        list: &PreferenceList,
-        deadline: Tick,
-        cx: &Context<'_>,
-    ) -> Target {
+    pub(super) fn target(&self, list: &PreferenceList, deadline: Tick, cx: &Context<'_>) -> Target {
         Target {
             quorums: list.quorums,
             replicas: list.replicas,
@@ -221,7 +215,6 @@ impl Selection {
             level: self.level,
             deadline,
             scope: self.scope,
-            is_serial_off: cx.placement.topology().is_serial_off(keyspace),
         }
     }
 }

@@ -90,7 +90,7 @@ enum Rule {
     EachRegionCounts,
     /// On a serial key, `each-quorum` counts Commits and no Accepts.
     EachRegionCommits,
-    /// In `off`, a write-back counts higher stamps.
+    /// Except at `serial`, a write-back counts higher stamps.
     HigherStampsCount,
     /// In `off`, a copy asks half of each region whose replicas change.
     CopyAsksRegions,

@@ -87,7 +87,6 @@ impl World {
         };
         let target = Target {
             scope,
-            is_serial_off: placement.is_off && self.keeps(Rule::HigherStampsCount),
             quorums: self.quorums_at(node),
             replicas: placement.replicas,
             alive: placement.quorums.all(),
@@ -122,7 +121,14 @@ impl World {
             }
             None => {
                 let order = placement.order(node);
-                let mut read = Read::new(target, &order, true, Duration::from_millis(20));
+                let is_strict = level == Level::Quorum && !self.keeps(Rule::HigherStampsCount);
+                let level = if is_strict { Level::Serial } else { level };
+                let mut read = Read::new(
+                    Target { level, ..target },
+                    &order,
+                    true,
+                    Duration::from_millis(20),
+                );
                 read.start(Tick(0));
                 Machine::Read(read)
             }

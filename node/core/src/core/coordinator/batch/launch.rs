@@ -229,7 +229,7 @@ impl Plan {
         deadline: Tick,
         cx: &Context<'_>,
     ) -> Self {
-        let target = selection.target(batch.keyspace, list, deadline, cx);
+        let target = selection.target(list, deadline, cx);
         let is_write = !batch.op_id.is_zero();
         let (mut first, timeout) = if is_write {
             let timeout = cx

@@ -217,7 +217,6 @@ fn plan_round(
             .or_insert(groups.len());
         if group == groups.len() {
             let target = Selection::of(keyspace, Access::Read, &scan.options, list, cx)?.target(
-                keyspace,
                 list,
                 scan.deadline,
                 cx,

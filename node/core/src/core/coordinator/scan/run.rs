@@ -44,7 +44,7 @@ impl Coordinator {
             (last, highest) = (partition, highest.max(next.number));
         }
         let target = match Selection::of(keyspace, Access::Read, &scan.options, &list, cx) {
-            Ok(selection) => selection.target(keyspace, &list, scan.deadline, cx),
+            Ok(selection) => selection.target(&list, scan.deadline, cx),
             Err(refused) => return scan.failed = Some(refused),
         };
         let (order, speculate_after) = plan_read(&target, &list, cx);

@@ -57,11 +57,12 @@ impl Coordinator {
         let alive = cx.peers.alive(list);
         // Another node may not know yet which members keep the topology that a job has read.
         let is_own = matches!(flight.requester, Requester::Peer(_) | Requester::Job(..));
+        let may_refuse = !tried || flight.is_clean_retry(cx);
         let quorums = match flight.selection.scope {
-            Scope::EachRegion if !tried => list.quorums.in_each_region(),
+            Scope::EachRegion if may_refuse => list.quorums.in_each_region(),
             _ => list.quorums,
         };
-        if (!tried || is_own) && !quorums.is_quorum(alive) {
+        if (may_refuse || is_own) && !quorums.is_quorum(alive) {
             // Without a quorum a promise would achieve nothing, but turn the key serial. If another
             // node has handed the operation over, it knows whether that was tried, and continues.
             let (need, alive) = quorums.count_quorum(alive);
@@ -97,8 +98,8 @@ impl Coordinator {
             && cx.now.tick < flight.deadline
             && !std::mem::replace(&mut flight.serial.is_read_only, true)
         {
-            let (keyspace, list) = (flight.operation.keyspace, &flight.requests.list);
-            let target = flight.selection.target(keyspace, list, flight.deadline, cx);
+            let list = &flight.requests.list;
+            let target = flight.selection.target(list, flight.deadline, cx);
             if target.is_quorum() {
                 // It asks all replicas at once, so it needs no order and no hedging.
                 let mut read = Read::new(target, &[], value, Duration::ZERO);

@@ -2,7 +2,7 @@
 
 use dunlin_paxos::{Attempt, Config, Effect, Ending, Proposer};
 use dunlin_protocol::register::RegisterRequest;
-use dunlin_protocol::{Answer, Level, Operation, Version};
+use dunlin_protocol::{Answer, Failure, Level, Version};
 use dunlin_quorum::Scope;
 
 use super::CommitBatches;
@@ -30,7 +30,7 @@ impl Coordinator {
         let is_full = serial.operations >= self.config.max_queued
             || !fits(serial.operation_bytes, bytes, self.config.max_queued_bytes);
         if is_full {
-            let in_doubt = tried && operation.action.is_write() && !is_told_why(operation, cx);
+            let in_doubt = tried && operation.action.is_write() && !flight.is_clean_retry(cx);
             let outcome = reply::queue_full(in_doubt);
             self.answer(number, outcome, cx);
             return self.set_timer(number, cx);
@@ -212,6 +212,7 @@ impl Coordinator {
                     number,
                     ending,
                     in_doubt,
+                    is_exposed,
                     round_trips,
                     confirmed,
                     repaired,
@@ -224,13 +225,13 @@ impl Coordinator {
                                 Some(serial.requests.regions(cx.placement.topology()));
                         }
                     }
-                    endings.push((number, ending, in_doubt, confirmed));
+                    endings.push((number, ending, (in_doubt, is_exposed), confirmed));
                 }
                 None => break,
             }
         }
-        for (number, ending, in_doubt, confirmed) in endings {
-            self.end_serial(number, key, ending, in_doubt, confirmed, cx);
+        for (number, ending, doubts, confirmed) in endings {
+            self.end_serial(number, key, ending, doubts, confirmed, cx);
         }
         if self.in_flight() == 0 {
             // No request is likely to follow soon.
@@ -245,8 +246,8 @@ impl Coordinator {
         &mut self,
         number: u64,
         key: u64,
-        ending: Ending,
-        in_doubt: bool,
+        mut ending: Ending,
+        (in_doubt, is_exposed): (bool, bool),
         confirmed: usize,
         cx: &mut Context<'_>,
     ) {
@@ -260,8 +261,14 @@ impl Coordinator {
         // whether it was tried, and continues with another one.
         let continues =
             matches!(ending, Ending::Clock(_)) && matches!(flight.requester, Requester::Peer(_));
-        let is_shed = matches!(ending, Ending::Crowded) && is_told_why(&flight.operation, cx);
-        let in_doubt = in_doubt && !continues && !is_shed;
+        let is_refusal = !is_exposed && flight.is_clean_retry(cx);
+        if let Ending::Failed(
+            Failure::Refused { indefinite, .. } | Failure::TimedOut { indefinite, .. },
+        ) = &mut ending
+        {
+            *indefinite &= !is_refusal;
+        }
+        let in_doubt = in_doubt && !continues && !is_refusal;
         let mut outcome = reply::of_serial(ending, &flight.operation, in_doubt);
         outcome.seen = outcome.seen.max(serial.proposer.highest_seen());
         if confirmed > 0 {
@@ -296,10 +303,4 @@ impl Coordinator {
             self.serial.rest(key, cx.now.tick, most);
         }
     }
-}
-
-/// Whether a write that a key's queue refuses gets `OVERLOADED` although it counts as tried. Its
-/// application chose the id, so its client knows that a refusal covers only this attempt.
-fn is_told_why(operation: &Operation, cx: &Context<'_>) -> bool {
-    operation.is_foreign && cx.has_version(Version::OVERLOAD)
 }

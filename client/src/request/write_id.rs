@@ -1,0 +1,168 @@
+//! `WriteId`: lets a client behind a front end retry a plain write (docs/protocol.md 2.1).
+
+use std::time::Duration;
+
+use dunlin_protocol::{Action, Canary, Millis, Mutation, OpId, Stamp, Status, Times};
+use tokio::time::Instant;
+
+use super::{Draft, Write};
+use crate::attempts::is_stale;
+use crate::client::Client;
+use crate::core::Names;
+use crate::error::Error;
+
+/// Steps of a stamp's counter per microsecond.
+const STEPS: u64 = 32;
+
+/// The id that a remote client has generated for one write, from the cluster's time.
+#[derive(Clone, Copy, Debug)]
+#[non_exhaustive]
+pub struct WriteId {
+    op_id: OpId,
+    default_ttl_millis: u64,
+    /// The name's [`renames`] before the id was generated, or 0 if none was recent.
+    renames: u64,
+    /// Its age on arrival, by its owner's monotonic clock.
+    elapsed: Duration,
+    arrived: Instant,
+}
+
+impl WriteId {
+    /// Parses `TIME.RANDOM.BASIS`, which was generated `elapsed` ago.
+    ///
+    /// # Errors
+    /// Fails if the text has another form.
+    pub fn parse(text: &str, elapsed: Duration) -> Result<Self, Error> {
+        let parsed = || {
+            let (micros, rest) = text.split_once('.')?;
+            let (random, basis) = rest.split_once('.').filter(|it| it.0.len() == 16)?;
+            let (ttl, renames) = basis.split_once('-').unwrap_or((basis, "0"));
+            let micros: u64 = micros.parse().ok()?;
+            let millis = Some(micros / 1_000).filter(|it| (1..Millis::MAX.0).contains(it))?;
+            let hlc = (millis << 16) + micros % 1_000 * STEPS;
+            Some(Self {
+                op_id: stamp(hlc, u64::from_str_radix(random, 16).ok()?),
+                default_ttl_millis: ttl.parse().ok()?,
+                renames: renames.parse().ok()?,
+                elapsed: elapsed.min(Times::default().op_lifetime),
+                arrived: Instant::now(),
+            })
+        };
+        let why = "`write_id` must be TIME.RANDOM.BASIS: microseconds and the basis from \
+                   /v1/hello/KEYSPACE, and 16 random hex digits";
+        parsed().ok_or_else(|| Error::refused(Status::InvalidArgument, why))
+    }
+
+    /// Returns the time that an id must exceed to follow every stamp that this client has seen.
+    pub fn floor(client: &Client) -> u64 {
+        let seen = client.core.session().seen();
+        seen.wall().0 * 1_000 + ((seen.hlc() & 0xffff) / STEPS).min(999)
+    }
+
+    /// Returns the basis for new ids in the client's keyspace.
+    pub fn basis(client: &Client) -> String {
+        let (names, name) = (client.core.names(), client.keyspace());
+        let Some(keyspace) = names
+            .holder(name)
+            .and_then(|id| names.topology.keyspace(id))
+        else {
+            return "0".to_owned();
+        };
+        let now = client.cluster_time().unwrap_or(Millis::NONE);
+        if names.former_holders(name).any(|it| it.may_cover(now)) {
+            format!("{}-{}", keyspace.ttl_millis, renames(&names, name))
+        } else {
+            keyspace.ttl_millis.to_string()
+        }
+    }
+
+    /// Whether no attempt can have gone to a former keyspace of the name.
+    pub(super) fn follows_renames(&self, names: &Names, name: &str) -> bool {
+        self.renames == renames(names, name)
+    }
+
+    /// Returns the operation id of a write that cannot stay plain.
+    pub fn op_id(self) -> OpId {
+        self.op_id
+    }
+
+    /// Gives a write this id.
+    pub fn attach(self, mut write: Write) -> Write {
+        write.draft.write_id = Some(Box::new(self));
+        write.op_id(self.op_id)
+    }
+
+    /// Whether every attempt stores the same record. Each upload has its own chunks.
+    pub(super) fn stays_plain(action: &Action) -> bool {
+        matches!(action, Action::Write { conditions, mutation: Mutation::Put { .. } | Mutation::Delete } if conditions.is_empty())
+    }
+
+    /// Completes a write, and returns its operation id.
+    pub(super) fn prepare(self, draft: &mut Draft, action: &mut Action) -> Result<OpId, Error> {
+        let client = &draft.client;
+        if self.renames > renames(&client.core.names(), client.keyspace()) {
+            client.core.refresh_in_background();
+            let why = "the write id follows a rename that this node does not know yet";
+            return Err(Error::refused(Status::NotReady, why));
+        }
+        if let Action::Write { mutation, .. } = action
+            && std::mem::take(&mut draft.has_default_ttl)
+            && self.default_ttl_millis > 0
+        {
+            mutation.expire_new(self.default_ttl_millis);
+        }
+        if !Self::stays_plain(action) {
+            return Ok(self.op_id);
+        }
+        self.check_time(&draft.client)?;
+        if Canary::ResendGetsNewId.is_planted() {
+            return Ok(draft.client.draw_op_id());
+        }
+        // No stamp names two records, even if the id is reused. A proxy may reorder headers.
+        if let Action::Write {
+            mutation: Mutation::Put { attributes, .. },
+            ..
+        } = action
+        {
+            attributes.0.sort_by(|a, b| a.0.cmp(&b.0));
+        }
+        let write = rmp_serde::to_vec(&(self.op_id, &*action, draft.expires_at));
+        let hash = blake3::hash(&write.expect("memory takes it"));
+        let origin = hash.as_bytes().first_chunk().expect("it has 32 bytes");
+        Ok(stamp(self.op_id.hlc(), u64::from_le_bytes(*origin)))
+    }
+
+    /// Coordinators check the time of a plain write only on its first attempt.
+    fn check_time(self, client: &Client) -> Result<(), Error> {
+        let latest = client.core.latest_time().unwrap_or(Millis::NONE);
+        let ahead = self.op_id.wall().since(latest);
+        if ahead > Times::default().redraw_window {
+            let why = format!(
+                "the write id is {} ms ahead of this node",
+                ahead.as_millis()
+            );
+            return Err(Error::refused(Status::ClockSkew, why));
+        }
+        let elapsed = self.elapsed + self.arrived.elapsed();
+        if client
+            .cluster_time()
+            .is_some_and(|now| is_stale(self.op_id, elapsed, now))
+        {
+            let why = "a write id also expires if it is 10 s older than `elapsed_millis` says, \
+                       as after a suspend";
+            return Err(Error::refused(Status::OpExpired, why));
+        }
+        Ok(())
+    }
+}
+
+/// Returns a number that rises whenever a keyspace loses this name.
+fn renames(names: &Names, name: &str) -> u64 {
+    names.former_holders(name).map(|it| it.until.0).sum()
+}
+
+/// Returns a stamp that cannot be mistaken for a successor.
+fn stamp(hlc: u64, origin: u64) -> Stamp {
+    let is_reserved = Stamp::from_hlc(hlc, origin).is_successor();
+    Stamp::from_hlc(hlc, if is_reserved { !origin } else { origin })
+}

@@ -1,0 +1,73 @@
+//! `GET /v1/hello/{keyspace}`: what a client needs to generate write ids.
+
+use std::time::{SystemTime, UNIX_EPOCH};
+
+use axum::Extension;
+use axum::extract::State;
+use axum::http::Uri;
+use axum::http::header::CACHE_CONTROL;
+use axum::response::{IntoResponse, Response};
+use dunlin_client::{Millis, Status, WriteId};
+use dunlin_front::Deadline;
+use dunlin_protocol::{Right, Rights};
+use serde::Serialize;
+use utoipa::ToSchema;
+
+use super::openapi::{Choices, KeyspacePath, NoKeyspace, Refused};
+use super::{App, TIMEOUT, json_response};
+use crate::problem::Problem;
+use crate::request::{Query, Target};
+
+/// How far the estimate of the cluster's time may be from the machine's clock if the two agree.
+const ESTIMATE_ERROR_MICROS: u64 = 250_000;
+
+/// The parts of a write id.
+#[derive(Serialize, ToSchema)]
+pub(super) struct Hello {
+    /// The cluster's time in microseconds since 1970.
+    time_micros: u64,
+    /// The last part of a write id. It is opaque.
+    basis: String,
+}
+
+/// Returns the time and the basis for write ids
+#[utoipa::path(
+    get,
+    path = "/v1/hello/{keyspace}",
+    tag = "Keyspaces",
+    params(KeyspacePath, Choices),
+    responses((status = 200, description = "Valid for a second", body = Hello), NoKeyspace, Refused)
+)]
+pub(super) async fn hello(
+    State(app): State<App>,
+    Extension(rights): Extension<Rights>,
+    uri: Uri,
+) -> Result<Response, Problem> {
+    let mut query = Query::of(uri.query())?;
+    let deadline = Deadline::after(query.timeout(app.longest_timeout)?.unwrap_or(TIMEOUT));
+    query.level()?;
+    query.end()?;
+    let name = Target::below("/v1/hello/", uri.path())?.keyspace;
+    let client = app.keyspace_for_keys(&name, &rights, Right::Write);
+    let client = deadline.bound(client).await??;
+    let unknown = || Problem::of(Status::NotReady, "the cluster's time is not known yet");
+    let hello = Hello {
+        time_micros: micros(client.cluster_time().ok_or_else(unknown)?),
+        basis: WriteId::basis(&client),
+    };
+    Ok(([(CACHE_CONTROL, "no-store")], json_response(&hello)).into_response())
+}
+
+/// Prefers the machine's clock, since the estimate is too coarse to order successive writes.
+#[expect(
+    clippy::disallowed_methods,
+    reason = "the HTTP interface is not simulated"
+)]
+fn micros(estimate: Millis) -> u64 {
+    let (estimate, now) = (
+        estimate.0 * 1_000,
+        SystemTime::now().duration_since(UNIX_EPOCH),
+    );
+    let exact = now.ok().and_then(|it| u64::try_from(it.as_micros()).ok());
+    (exact.filter(|it| it.abs_diff(estimate) < ESTIMATE_ERROR_MICROS)).unwrap_or(estimate)
+}
