@@ -192,11 +192,13 @@ def test_a_file_that_takes_little_at_a_time_gets_all(db: Client) -> None:
     assert file.getvalue() == LARGE[:5000]
 
 
-def test_a_plain_write_is_repeated_only_if_it_was_not_sent(flaky: Client, network: Any) -> None:
+def test_a_large_plain_write_is_repeated_only_if_it_was_not_sent(
+    flaky: Client, network: Any
+) -> None:
     for plain in (flaky.with_options(plain_writes=True), flaky.with_options(level="one")):
-        network.requests, network.faults = [], [network.refuse, network.lose_request]
+        network.requests, network.faults = [], [network.refuse, network.lose_answer]
         with pytest.raises(dunlin.OutcomeUnknown):
-            plain.put("a", "1")
+            plain.put("a", LARGE)
         assert ["idempotency-key" in it.headers for it in network.requests] == [False, False]
 
 

@@ -26,6 +26,8 @@ def test_the_wait_for_other_tasks_counts(is_session: bool) -> None:
         may_answer, limits = asyncio.Event(), []
 
         async def node(request: httpx.Request) -> httpx.Response:
+            if "/hello/" in request.url.path:
+                return httpx.Response(404)
             limits.append(request.url.params.get("timeout"))
             await may_answer.wait()
             return httpx.Response(204, headers={"etag": '"1"'})

@@ -59,8 +59,10 @@ class BaseClient:
         level: Level | None,
         timeout: float | timedelta,
         plain_writes: bool,
+        ordered_session: bool,
     ) -> None:
-        link, limit = Link(io, settings.urls, settings.token), forms.seconds("timeout", timeout)
+        link = Link(io, settings.urls, settings.token, ordered_session)
+        limit = forms.seconds("timeout", timeout)
         pin = Pin(_keyspace(keyspace), link.keyspace_ids)
         self._scope = Scope(link, pin, level, limit, plain_writes)
         self._is_view = False

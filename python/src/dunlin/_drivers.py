@@ -1,7 +1,7 @@
-"""The two kinds of `Io`, on httpx: one that blocks and has threads, and one for asyncio.
+"""The two kinds of `Io`: one that blocks and has threads, and one for asyncio.
 
-They use the transports of httpx, not its clients. A client would decode stored values, keep
-cookies, and send requests through the proxy of the environment.
+What `_direct` does not send goes through the transports of httpx, not its clients. A client would
+decode stored values, keep cookies, and send requests through the proxy of the environment.
 """
 
 from __future__ import annotations
@@ -13,6 +13,7 @@ import ssl
 import threading
 import time
 import weakref
+from abc import ABC, abstractmethod
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Coroutine, Iterator, Mapping
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, contextmanager, suppress
 from functools import partial
@@ -22,16 +23,18 @@ import httpx
 
 from ._connector import Connector
 from ._core import process
-from ._core.io import Broken, Message, NotSent, Rejected, Source, Untrusted, Unusable
+from ._core.io import Broken, Message, NotSent, Rejected, Source, Stream, Untrusted, Unusable
 from ._core.process import PerProcess
+from ._direct import IDLE_SECONDS, MAX_IDLE, AsyncConnection, Connection, Idle, encode
 from ._tls import Tls
 from ._transport import Given, Owner
 
 T = TypeVar("T")
 
 # Each watch has a connection, so the pool must not make requests wait for one.
-_KEPT = 64
-_LIMITS = httpx.Limits(max_connections=None, max_keepalive_connections=_KEPT, keepalive_expiry=60)
+_LIMITS = httpx.Limits(
+    max_connections=None, max_keepalive_connections=MAX_IDLE, keepalive_expiry=IDLE_SECONDS
+)
 # Further calls of an event loop wait. Each has a connection, and a node takes 512 from one address.
 _CALLS_IN_FLIGHT = 32
 # Seconds between the attempts to lock a mutex that another event loop holds.
@@ -59,7 +62,7 @@ def _request(
     headers = [(name.encode(), text.encode()) for name, text in message.headers.items()]
     return httpx.Request(
         message.method,
-        message.url,
+        message.base + message.path,
         headers=headers,
         content=content,
         extensions={"timeout": timeout},
@@ -78,29 +81,21 @@ def _translated() -> Iterator[None]:
         raise Broken(str(error) or "the connection broke") from None
 
 
-@contextmanager
-def _sending(tls: Tls) -> Iterator[None]:
-    """Also recognizes a failed handshake. In TLS 1.3, the client learns of it only as it reads."""
-    try:
-        with _translated():
-            yield
-    except (NotSent, Broken) as error:
-        text = str(error)
-        stale = f". The changed files are not in use: {tls.failure}" if tls.failure else ""
-        if alert := _REJECTION.search(text):
-            reason = alert[1].lower().replace("_", " ")
-            way = "renew `cert` with the cluster's CA"
-            raise Rejected(
-                f"it refuses the client's certificate ({reason}): {way}{stale}"
-            ) from None
-        if isinstance(error, NotSent) and "CERTIFICATE_VERIFY_FAILED" in text:
-            way = "Pass the cluster's certificate authority as `ca`"
-            if "expired" in text or "not yet valid" in text:
-                way = "Check this machine's clock, and the dates of the node's certificate and `ca`"
-            raise Untrusted(f"{text}. {way}{stale}") from None
-        if isinstance(error, NotSent) and "WRONG_VERSION_NUMBER" in text:
-            raise Untrusted(f"{text}. This port does not speak TLS") from None
-        raise
+def _diagnosed(error: NotSent | Broken, tls: Tls) -> Exception:
+    """Recognizes a failed handshake. In TLS 1.3, the client learns of it only as it reads."""
+    text = str(error)
+    stale = f". The changed files are not in use: {tls.failure}" if tls.failure else ""
+    if alert := _REJECTION.search(text):
+        reason, way = alert[1].lower().replace("_", " "), "renew `cert` with the cluster's CA"
+        return Rejected(f"it refuses the client's certificate ({reason}): {way}{stale}")
+    if isinstance(error, NotSent) and "CERTIFICATE_VERIFY_FAILED" in text:
+        way = "Pass the cluster's certificate authority as `ca`"
+        if "expired" in text or "not yet valid" in text:
+            way = "Check this machine's clock, and the dates of the node's certificate and `ca`"
+        return Untrusted(f"{text}. {way}{stale}")
+    if isinstance(error, NotSent) and "WRONG_VERSION_NUMBER" in text:
+        return Untrusted(f"{text}. This port does not speak TLS")
+    return error
 
 
 class _Answer:
@@ -120,8 +115,9 @@ class _Answer:
             process.leak(self)
 
 
-class _Driver:
+class _Driver(ABC):
     _tls: Tls
+    _is_direct: bool
     now = staticmethod(time.monotonic)
 
     def wall(self) -> float:
@@ -129,6 +125,20 @@ class _Driver:
 
     def credentials(self) -> object:
         return self._tls.current()
+
+    async def send(self, message: Message) -> Stream:
+        try:
+            if self._is_direct and (request := encode(message)):
+                return await self._send_directly(request, message)
+            return await self._send_by_httpx(message)
+        except (NotSent, Broken) as error:
+            raise _diagnosed(error, self._tls) from None
+
+    @abstractmethod
+    async def _send_directly(self, request: bytes, message: Message) -> Stream: ...
+
+    @abstractmethod
+    async def _send_by_httpx(self, message: Message) -> Stream: ...
 
     def __reduce__(self) -> NoReturn:
         way = "create one in each worker, such as in the `initializer` of a process pool"
@@ -141,7 +151,9 @@ class _Pool:
     def __init__(self, tls: ssl.SSLContext) -> None:
         self.tls, self.transport = tls, httpx.HTTPTransport(verify=tls, limits=_LIMITS)
         # httpx does not pass this argument of its pool on.
-        self.transport._pool._network_backend = Connector()
+        self.transport._pool._network_backend = self.connector = Connector()
+        self.direct = Idle[Connection]()
+        weakref.finalize(self, self.direct.close).atexit = False
         weakref.finalize(self, self._close, self.transport, process.current()).atexit = False
 
     @staticmethod
@@ -242,7 +254,7 @@ class BlockingIo(_Driver):
     """Does everything at once, on the caller's thread."""
 
     def __init__(self, tls: Tls, transport: httpx.BaseTransport | None) -> None:
-        self._tls = tls
+        self._tls, self._is_direct = tls, transport is None
         self._given = None if transport is None else Given(transport, httpx.HTTPTransport)
         # Two processes on one connection would read each other's answers.
         self._own = PerProcess(lambda: _Pool(tls.current()))
@@ -256,16 +268,27 @@ class BlockingIo(_Driver):
         """The caller must keep the pool for as long as it uses the transport."""
         if self._given:
             return self._given.claim(self.owner()), None
+        return (pool := self._pool()).transport, pool
+
+    def _pool(self) -> _Pool:
         if (pool := self._own.get()).tls is not (tls := self._tls.current()):
             self._own.set(pool := _Pool(tls))
-        return pool.transport, pool
+        return pool
 
-    async def send(self, message: Message) -> _BlockingStream:
+    async def _send_directly(self, request: bytes, message: Message) -> Stream:
+        pool, base, response = self._pool(), message.base, None
+        used = pool.direct.take(base, pool.tls) or Connection(message, pool.tls, pool.connector)
+        try:
+            return (response := used.exchange(request, message))
+        finally:
+            pool.direct.give_back(base, pool.tls, used, response)
+
+    async def _send_by_httpx(self, message: Message) -> Stream:
         body = message.body
         parts = body if isinstance(body, bytes) else iter(lambda: run(body.read()), b"")
         request = _request(message, parts)
         transport, pool = self._transport()
-        with _sending(self._tls):
+        with _translated():
             return _BlockingStream(request, transport.handle_request(request), message, pool)
 
     async def sleep(self, seconds: float) -> None:
@@ -288,7 +311,10 @@ class BlockingIo(_Driver):
 
     def close(self) -> None:
         with suppress(Unusable):
-            self._transport()[0].close()
+            transport, pool = self._transport()
+            transport.close()
+            if pool:
+                pool.direct.close()
 
 
 def _async_owner() -> Owner:
@@ -313,7 +339,7 @@ class _PerLoop(Generic[T]):
 
 
 @asynccontextmanager
-async def _acquired(lock: asyncio.Lock | asyncio.Semaphore, timeout: float) -> AsyncIterator[bool]:
+async def acquired(lock: asyncio.Lock | asyncio.Semaphore, timeout: float) -> AsyncIterator[bool]:
     """Holds the lock, or yields `False` after the timeout."""
     is_held = False
     try:
@@ -335,7 +361,7 @@ class _AsyncMutex:
     @asynccontextmanager
     async def hold(self, timeout: float) -> AsyncIterator[bool]:
         end, lock, is_held = time.monotonic() + timeout, self._lock.get(), False
-        async with _acquired(self._queue.get(), timeout) as is_first:
+        async with acquired(self._queue.get(), timeout) as is_first:
             while is_first and not (is_held := lock.acquire(False)) and time.monotonic() < end:
                 await asyncio.sleep(_MUTEX_POLL)
             try:
@@ -431,10 +457,16 @@ class _Loop:
         self._open: dict[httpx.AsyncBaseTransport, ssl.SSLContext] = {}
         self._idle: list[httpx.AsyncBaseTransport] = []
         self._closer: AsyncGenerator[None, None] | None = None
+        self.direct = Idle[AsyncConnection]()
         self.places = asyncio.Semaphore(_CALLS_IN_FLIGHT)
         # The loop keeps only weak references to its tasks.
         self._tasks: set[asyncio.Task[Any]] = set()
         self._finishing: set[asyncio.Task[Any]] = set()
+
+    async def close_at_shutdown(self) -> None:
+        if self._closer is None:
+            self._closer = _close_at_shutdown(self._idle, self.direct)
+            await anext(self._closer)
 
     async def borrow(self, tls: ssl.SSLContext) -> httpx.AsyncBaseTransport:
         if tls is not self._tls:
@@ -443,9 +475,7 @@ class _Loop:
                 self.give_back(self._idle.pop(), False)
         if self._idle:
             return self._idle.pop()
-        if self._closer is None:
-            self._closer = _close_at_shutdown(self._idle)
-            await anext(self._closer)
+        await self.close_at_shutdown()
         transport = httpx.AsyncHTTPTransport(verify=tls, limits=_LIMITS)
         self._open[transport] = tls
         return transport
@@ -453,7 +483,7 @@ class _Loop:
     def give_back(self, transport: httpx.AsyncBaseTransport, is_sound: bool) -> None:
         if transport not in self._open:
             return
-        if is_sound and self._open[transport] is self._tls and len(self._idle) < _KEPT:
+        if is_sound and self._open[transport] is self._tls and len(self._idle) < MAX_IDLE:
             self._idle.append(transport)
         else:
             del self._open[transport]
@@ -485,32 +515,48 @@ class _Loop:
         await self.drain()
 
 
-async def _close_at_shutdown(idle: list[httpx.AsyncBaseTransport]) -> AsyncGenerator[None, None]:
+async def _close_at_shutdown(
+    idle: list[httpx.AsyncBaseTransport], direct: Idle[AsyncConnection]
+) -> AsyncGenerator[None, None]:
     """An event loop has no hook for its end, but `asyncio.run` closes all generators."""
     creator = process.current()
     try:
         yield
     finally:
-        while idle and creator == process.current():
-            await idle.pop().aclose()
+        if creator == process.current():
+            direct.close()
+            # The sockets close in the next iteration of the loop.
+            await asyncio.sleep(0)
+            while idle:
+                await idle.pop().aclose()
 
 
 class AsyncIo(_Driver):
     """Runs on the event loop of its caller, which may be another one for each call."""
 
     def __init__(self, tls: Tls, transport: httpx.AsyncBaseTransport | None) -> None:
-        self._tls = tls
+        self._tls, self._is_direct = tls, transport is None
         self._given = None if transport is None else Given(transport, httpx.AsyncHTTPTransport)
         self._loop = _PerLoop(_Loop)
 
     def owner(self) -> Owner:
         return _async_owner()
 
-    def place(self, timeout: float) -> AbstractAsyncContextManager[bool]:
-        """Counts a call as in flight, or yields `False` if too many are until the timeout."""
-        return _acquired(self._loop.get().places, timeout)
+    def places(self) -> asyncio.Semaphore:
+        """Returns the semaphore that counts the calls in flight."""
+        return self._loop.get().places
 
-    async def send(self, message: Message) -> _AsyncStream:
+    async def _send_directly(self, request: bytes, message: Message) -> Stream:
+        loop, tls, response = self._loop.get(), self._tls.current(), None
+        if (used := loop.direct.take(message.base, tls)) is None:
+            await loop.close_at_shutdown()
+            used = await AsyncConnection.open(message, tls)
+        try:
+            return (response := await used.exchange(request, message))
+        finally:
+            loop.direct.give_back(message.base, tls, used, response)
+
+    async def _send_by_httpx(self, message: Message) -> Stream:
         body, loop = message.body, self._loop.get()
         request = _request(message, body if isinstance(body, bytes) else _parts(body))
         if self._given:
@@ -518,7 +564,7 @@ class AsyncIo(_Driver):
         else:
             transport = await loop.borrow(self._tls.current())
         try:
-            with _sending(self._tls):
+            with _translated():
                 response = await transport.handle_async_request(request)
         except BaseException:
             loop.give_back(transport, False)

@@ -23,7 +23,7 @@ from ._core.scan import Scan, ScanOptions
 from ._core.scope import Scope
 from ._core.sources import PART_BYTES
 from ._core.watch import Feed
-from ._drivers import AsyncIo
+from ._drivers import AsyncIo, acquired
 from .errors import LockLost
 from .results import Entry, Event
 
@@ -36,8 +36,11 @@ def _method(
 ) -> Callable[Concatenate[AsyncClient, P], Coroutine[Any, Any, T]]:
     async def method(self: AsyncClient, /, *args: P.args, **kwargs: P.kwargs) -> T:
         scope, io = self._scope.begin(), self._io
+        if not (places := io.places()).locked():
+            async with places:
+                return await operation(scope, *args, **kwargs)
         began = io.now()
-        async with io.place(scope.timeout * (1 - queueing.RESERVE)) as has_place:
+        async with acquired(places, scope.timeout * (1 - queueing.RESERVE)) as has_place:
             # Without a place every request fails, which each operation reports in its own way. But
             # uploads would first open their files, all at once.
             if not has_place and operation.__name__ == "put_file":
@@ -62,6 +65,7 @@ class AsyncClient(BaseClient):
         level: Level | None = None,
         timeout: float | timedelta = 10,
         plain_writes: bool = False,
+        ordered_session: bool = False,
         token: str | None = None,
         ca: FilePath | ssl.SSLContext | None = None,
         cert: tuple[FilePath, FilePath] | None = None,
@@ -71,7 +75,9 @@ class AsyncClient(BaseClient):
         settings = _settings.find(urls, context, token, ca, cert)
         self._io = AsyncIo(settings.tls, transport)
         keyspace = _settings.keyspace(keyspace)
-        super().__init__(self._io, settings, keyspace, level, timeout, plain_writes)
+        super().__init__(
+            self._io, settings, keyspace, level, timeout, plain_writes, ordered_session
+        )
 
     get = _method(operations.get)
     get_entry = _method(operations.get_entry)

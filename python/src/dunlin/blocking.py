@@ -60,8 +60,10 @@ class Client(BaseClient):
         keyspace: The keyspace of all requests. Default: DUNLIN_KEYSPACE, or `default`.
         level: The level of reads, and of writes without a condition. Default: the keyspace's.
         timeout: Seconds for a request with all its retries, and its waits inside the client.
-        plain_writes: Sends puts and deletes that have no condition without an idempotency key.
-            They are faster, and are not retried if their response is lost.
+        plain_writes: Sends unconditional puts and deletes at their level, without Paxos.
+            Those in batches or above 256 KiB are then not retried if their response is lost.
+        ordered_session: Runs calls at the level `session` one at a time, as `session()` does, so
+            that the session covers the calls of all threads.
         token: What `dunlin token create` prints. Default: DUNLIN_TOKEN.
         ca: The cluster's CA certificate, as a path or as PEM, or a whole TLS context.
             Default: the context file's CA, or DUNLIN_CA, or the system's trust store.
@@ -79,6 +81,7 @@ class Client(BaseClient):
         level: Level | None = None,
         timeout: float | timedelta = 10,
         plain_writes: bool = False,
+        ordered_session: bool = False,
         token: str | None = None,
         ca: FilePath | ssl.SSLContext | None = None,
         cert: tuple[FilePath, FilePath] | None = None,
@@ -88,7 +91,9 @@ class Client(BaseClient):
         settings = _settings.find(urls, context, token, ca, cert)
         self._io = BlockingIo(settings.tls, transport)
         keyspace = _settings.keyspace(keyspace)
-        super().__init__(self._io, settings, keyspace, level, timeout, plain_writes)
+        super().__init__(
+            self._io, settings, keyspace, level, timeout, plain_writes, ordered_session
+        )
 
     get = _method(operations.get)
     get_entry = _method(operations.get_entry)

@@ -17,6 +17,8 @@ class DunlinError(Exception):
     """Whether the name no longer refers to the keyspace with which the call began."""
     _is_permanent: bool = False
     """Whether TLS handshakes have failed, so that waiting is of no use."""
+    _problem: Mapping[str, Any] = {}
+    """The JSON in which a node has reported it."""
 
     def __init__(self, code: str, detail: str, status: int | None = None) -> None:
         super().__init__(code, detail, status)
@@ -76,7 +78,9 @@ class OutcomeUnknown(DunlinError):
     keyspace: str = ""
     key: str = ""
     idempotency_key: str | None = None
-    """The id under which the write was sent, or `None` if it had none."""
+    """The idempotency key of the write, or `None` if it had none."""
+    operation_id: str | None = None
+    """The id by which `settle` finds a write without an idempotency key, if a node has named it."""
     keyspace_id: str | None = None
     """The id of the keyspace that the write was sent to, if the client knows it."""
     refused_with: str | None = None
@@ -146,8 +150,10 @@ def error_of(code: str, detail: str, status: int | None = None) -> DunlinError:
 def error_in(problem: Mapping[str, Any]) -> DunlinError:
     """Returns the exception for an error in the JSON of a node."""
     error = error_of(problem["code"], problem.get("detail", ""), problem.get("status"))
+    error._problem = problem
     error.keyspace_changed = problem.get("keyspace_changed") is True
     if isinstance(error, OutcomeUnknown):
+        error.operation_id = problem.get("operation_id")
         sentence = _REFUSED.search(error.detail) if error.code == "TIMEOUT" else None
         error.refused_with = problem.get("refused_with", sentence and sentence[1])
         error.keyspace_changed |= error.refused_with == "UNKNOWN_KEYSPACE"

@@ -12,9 +12,10 @@ from ..errors import BatchError, DunlinError, OutcomeUnknown, Unavailable, error
 from ..op import Item
 from ..results import Entry, Written
 from . import forms
+from .attempts import AttemptFailed, Attempts, interrupted
 from .forms import Level
 from .io import Task
-from .link import AttemptFailed, Attempts, Request, interrupted
+from .link import Request
 from .scope import JSON, Scope
 from .trial import OUTDATED, Next, Trial
 
@@ -260,7 +261,9 @@ class Batch:
             fields["op"] = items[at].op
             sent.append(fields)
         try:
-            answer = await attempts.send(self._request(sent, level), has_writes, op_id)
+            request = self._request(sent, level)
+            request.is_default_write = level is None and not items[places[0]].is_serial
+            answer = await attempts.send(request, has_writes, op_id)
         except AttemptFailed as failed:
             return dict.fromkeys(places, failed.error)
         except Exception as cause:

@@ -24,6 +24,7 @@ MAX_KEY_BYTES = 4096
 # A larger value is stored in chunks, and lists and watches leave it out.
 WHOLE_BYTES = 256 << 10
 
+_ESCAPES = [quote(chr(it), safe="") for it in range(128)]
 _EPOCH = datetime.fromtimestamp(0, UTC)
 
 
@@ -56,7 +57,10 @@ def value_bytes(value: Value) -> bytes:
 
 def escaped(key: Key) -> str:
     """Returns a key as a part of an address. Libraries would resolve a segment of dots."""
-    text = quote(key_bytes(key), safe="")
+    if type(key) is str and key.isascii():
+        text = key if key.isalnum() else key.translate(_ESCAPES)
+    else:
+        text = quote(key_bytes(key), safe="")
     return text.replace(".", "%2E") if text in (".", "..") else text
 
 
@@ -85,6 +89,8 @@ def ttl_text(name: str, ttl: Ttl) -> str:
 
 
 def level_name(level: Level | None) -> str:
+    if level is None:
+        return ""
     return str(level).strip().lower().replace("_", "-").split("(")[0].split("=")[0]
 
 

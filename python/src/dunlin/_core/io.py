@@ -43,7 +43,10 @@ class Message:
     """One HTTP request to one node."""
 
     method: str
-    url: str
+    base: str
+    """The URL of the node."""
+    path: str
+    """The rest of the URL, percent-encoded."""
     headers: dict[str, str]
     body: bytes | Source
     send_timeout: float
@@ -52,6 +55,8 @@ class Message:
     """Seconds for the head of the answer."""
     body_timeout: float
     """Seconds for each part of its body."""
+    is_stream: bool = False
+    """Whether the body of the answer must not be buffered."""
 
 
 class Stream(Protocol):

@@ -197,18 +197,18 @@ async def settle(scope: Scope, doubt: OutcomeUnknown) -> str | None:
 
     Call it within two minutes of the write. Raises `OutcomeUnknown` if the outcome stays unknown.
     """
-    if doubt.idempotency_key is None:
+    if (op_id := doubt.idempotency_key or doubt.operation_id) is None:
         raise doubt
     try:
         scope = scope.begin(doubt.keyspace)
         scope.pin.fix(doubt.keyspace_id)
-        return await scope.outcome(doubt.key, doubt.idempotency_key)
+        return await scope.outcome(doubt.key, op_id)
     except DunlinError as error:
         if error.keyspace_changed:
             # Asked by name, a cluster of version 3 also searches the renamed keyspace. An older one
             # does not, so its "not applied" would prove nothing.
             with suppress(DunlinError):
-                if version := await scope.begin().outcome(doubt.key, doubt.idempotency_key):
+                if version := await scope.begin().outcome(doubt.key, op_id):
                     return version
         raise doubt from error
 
@@ -355,6 +355,12 @@ async def put_file(
         if isinstance(body, File):
             await io.call(body.measure)
         trial = scope.trial(item, level, size=body.size)
+        if trial.takes_write_id:
+            # All attempts must carry the same value, even if the file changes.
+            value = b""
+            while part := await body.read():
+                value += part
+            return (await scope.upload(item, value, len(value), level, trial)).version
         return (await scope.upload(item, body, body.size, level, trial)).version
 
     if isinstance(source, str | os.PathLike):

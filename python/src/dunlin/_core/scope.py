@@ -3,15 +3,17 @@
 from __future__ import annotations
 
 import json
-from dataclasses import dataclass, replace
+import math
+from dataclasses import dataclass
 from typing import Any
 
 from ..errors import NotFound, error_of, invalid
 from ..op import Item
 from ..results import Entry, Written
 from . import attributes, forms
+from .attempts import Attempts
 from .forms import Key, Level
-from .link import Answer, Attempts, Link, Request, Upload
+from .link import Answer, Link, Request, Upload
 from .pin import Pin
 from .queueing import Queued
 from .session import Session
@@ -25,7 +27,8 @@ _NEAR_LEVELS = ("one", "1", "local-one", "local-quorum", "session", "bounded")
 _MAX_BYTES_WITH_ID = 16 << 20
 
 
-@dataclass(frozen=True, slots=True)
+# Never modified, but `frozen` and `replace` would slow every call down.
+@dataclass(slots=True)
 class Scope:
     """Where requests go, and how."""
 
@@ -45,7 +48,9 @@ class Scope:
 
     def begin(self, keyspace: str | None = None) -> Scope:
         """Returns the scope of a new call, which stays with the keyspace that now has the name."""
-        return replace(self, pin=Pin(keyspace or self.keyspace, self.link.keyspace_ids))
+        link, pin = self.link, Pin(keyspace or self.pin.name, self.link.keyspace_ids)
+        rest = self.level, self.timeout, self.plain_writes, self.session, self.queued
+        return Scope(link, pin, *rest, self.is_urgent)
 
     def session_at(self, level: Level | None) -> Session | None:
         """Returns the explicit session, or else the client's own if the level is `session`."""
@@ -69,7 +74,7 @@ class Scope:
         return Attempts(self.link, self.timeout, self.queued, self.is_urgent)
 
     async def read(self, request: Request, key: str = "") -> Answer:
-        return await self.link.ask(request, Trial(self.pin, key, False), self.attempts())
+        return await self.attempts().ask(request, Trial(self.pin, key, False))
 
     def reading(self, key: str, level: Level | None) -> Request:
         return self.request("GET", f"/{forms.escaped(key)}", self.level_of(level))
@@ -124,9 +129,16 @@ class Scope:
             if not (op_id.isascii() and op_id.isprintable() and op_id == op_id.strip()):
                 raise invalid("`idempotency_key` must be a UUID of version 7")
             return Trial(self.pin, item.key, True, op_id, is_callers_id=True)
-        is_short = size is not None and size + len(item.value or b"") <= _MAX_BYTES_WITH_ID
-        has_id = is_short and self.needs_id(self.level_of(level, item.is_serial), item.is_serial)
-        return Trial(self.pin, item.key, True, self.link.draw_id() if has_id else None)
+        total = math.inf if size is None else size + len(item.value or b"")
+        if not self.needs_id(self.level_of(level, item.is_serial), item.is_serial):
+            return Trial(self.pin, item.key, True, takes_write_id=total <= forms.WHOLE_BYTES)
+        op_id = self.link.draw_id() if total <= _MAX_BYTES_WITH_ID else None
+        return Trial(self.pin, item.key, True, op_id)
+
+    async def _send(self, request: Request, item: Item, trial: Trial) -> Answer:
+        is_chosen = item.is_serial or trial.is_callers_id or "consistency" in request.query
+        request.is_default_write = not is_chosen
+        return await self.attempts().ask(request, trial)
 
     async def write(
         self, item: Item, level: Level | None = None, trial: Trial | None = None
@@ -141,7 +153,7 @@ class Scope:
         request = self.request("POST", f":{item.op}", self.level_of(level, item.is_serial))
         request.headers, request.body = JSON, json.dumps(item.json()).encode()
         request.is_whole = lambda answer: answer.json()["version"]
-        fields = (await self.link.ask(request, trial, self.attempts())).json()
+        fields = (await self._send(request, item, trial)).json()
         return Written(fields["version"], fields.get("number"))
 
     async def upload(
@@ -163,7 +175,7 @@ class Scope:
                 case "if_absent":
                     request.headers["if-none-match"] = "*"
         request.is_whole = lambda answer: forms.version_in(answer.headers)
-        answer = await self.link.ask(request, trial, self.attempts())
+        answer = await self._send(request, item, trial)
         return Written(forms.version_in(answer.headers))
 
 

@@ -19,6 +19,8 @@ class Session:
 
     def __init__(self, io: Io, token: str = "new", *, takes_turns: bool = True) -> None:
         self.token, self._takes_turns = token, takes_turns
+        self.needs_hello = token != "new"
+        """Whether the token may have versions that the client's clock has not observed."""
         self._mutex = io.mutex()
         self._turn: object = None
 

@@ -6,6 +6,7 @@ from dataclasses import dataclass
 from enum import Enum, auto
 
 from ..errors import DunlinError, OutcomeUnknown, Unavailable, error_of
+from .clock import WriteId
 from .pin import Pin
 
 # The cluster has decided these for the id, so they also speak of earlier attempts.
@@ -34,6 +35,8 @@ class Trial:
     is_write: bool
     op_id: str | None = None
     is_callers_id: bool = False
+    takes_write_id: bool = False
+    write_id: WriteId | None = None
     doubt: OutcomeUnknown | None = None
     """The latest error after which the write may take effect."""
     error: DunlinError | None = None
@@ -43,7 +46,9 @@ class Trial:
         owns_id = self.op_id is not None and not self.is_callers_id
         if owns_id and isinstance(error, OutcomeUnknown) and error.refused_with:
             # A node cannot know of the earlier attempts with an id, but this client does.
-            refusal = error_of(error.refused_with, "the cluster has refused the write")
+            reason = error.detail.partition(" The refusal: ")[2]
+            reason = reason or error.detail.rpartition(", but an earlier attempt")[0]
+            refusal = error_of(error.refused_with, reason or "the cluster has refused the write")
             refusal.keyspace_changed, error = error.keyspace_changed, refusal
         if self.is_callers_id and error.code == "OP_EXPIRED":
             # Another process may have sent the write while its id was valid.
@@ -57,6 +62,8 @@ class Trial:
         # What a node has said tells more than that another one is down.
         if self.error is None or error.code != "CONNECT":
             self.error = error
+        if self.write_id is not None:
+            return self._judge_plain(error)
         if isinstance(error, OutcomeUnknown):
             if self.doubt is None or self.doubt.refused_with or not error.refused_with:
                 self.doubt = error
@@ -72,6 +79,28 @@ class Trial:
         may_succeed = isinstance(error, Unavailable) or error.code == "REPLACED"
         return Next.REPEAT if may_succeed else Next.FAIL
 
+    def _judge_plain(self, error: DunlinError) -> Next:
+        """The retry table of docs/reference/clients.md, for a write with a write id."""
+        problem = error._problem
+        if problem.get("settled"):
+            self.doubt = None
+        elif problem.get("in_doubt") or isinstance(error, OutcomeUnknown):
+            known = self.doubt.operation_id if self.doubt else None
+            self.doubt = error if isinstance(error, OutcomeUnknown) else OutcomeUnknown(*error.args)
+            self.doubt.operation_id = problem.get("operation_id", known)
+        if error.keyspace_changed and not self.pin.is_fixed and self.doubt is None:
+            return Next.BEGIN_ANEW
+        if "in_doubt" in problem:
+            if problem.get("retry") == "new" and self.doubt is None:
+                return Next.BEGIN_ANEW
+            return Next.REPEAT if problem.get("retry") == "same" else Next.FAIL
+        is_old_node = error.code == "INVALID_ARGUMENT"
+        if is_old_node and self.doubt is None:
+            self.takes_write_id = False
+            return Next.BEGIN_ANEW
+        may_succeed = is_old_node or isinstance(error, Unavailable) or error.code == "TIMEOUT"
+        return Next.REPEAT if may_succeed else Next.FAIL
+
     def failure(self) -> DunlinError:
         """Returns the error for the caller."""
         assert self.error is not None
@@ -84,5 +113,6 @@ class Trial:
         unknown.keyspace, unknown.key, unknown.idempotency_key = self.pin.name, self.key, self.op_id
         unknown.keyspace_id, unknown.refused_with = self.pin.id, self.doubt.refused_with
         unknown.keyspace_changed = self.error.keyspace_changed
+        unknown.operation_id = self.doubt.operation_id
         unknown.__cause__ = self.error.__cause__
         return unknown
