@@ -78,9 +78,11 @@ impl ClusterClock {
         });
         let origin = i128::from(theirs.0) * NANOS - i128::from(received.0);
         // A delayed reply makes the estimate too low, never too high. So the highest recent
-        // estimate is the best one.
+        // estimate is the best one, unless no delay explains it: then the clock was set back.
+        let explained =
+            origin + 1..origin + received.since(sent).as_nanos().cast_signed() + 2 * NANOS;
         let (origin, taken) = match before {
-            Some(old) if old.origin > origin && received.since(old.taken) < HOLD => {
+            Some(old) if explained.contains(&old.origin) && received.since(old.taken) < HOLD => {
                 (old.origin, old.taken)
             }
             _ => (origin, received),
@@ -181,6 +183,14 @@ mod tests {
             );
             assert_eq!(clock.now(node, ms(received)), Some(Millis(received)));
         }
+    }
+
+    #[test]
+    fn a_corrected_clock_is_believed_immediately() {
+        let (mut clock, node) = (ClusterClock::default(), NodeId(1));
+        clock.observe(node, ms(0), ms(0), Millis(3_600_000), Duration::ZERO);
+        clock.observe(node, ms(300), ms(300), Millis(300), Duration::ZERO);
+        assert_eq!(clock.now(node, ms(300)), Some(Millis(300)));
     }
 
     #[test]
