@@ -4,6 +4,7 @@ Each connection has its own connection to the node, and responses pass byte by b
 sees keep-alive, lost replies and truncation as it would without the proxy.
 """
 
+import json
 import socket
 from collections.abc import Callable
 from contextlib import suppress
@@ -91,10 +92,20 @@ class Proxy:
                 relay.join()
 
 
-def response(status: int, *headers: str) -> bytes:
-    """Returns a response that is not Dunlin's."""
-    lines = [f"HTTP/1.1 {status} Proxy", "Connection: close", "Content-Length: 6", *headers]
-    return "\r\n".join([*lines, "", "<html>"]).encode()
+def response(status: int, *headers: str, body: str = "<html>") -> bytes:
+    """Returns a response, by default one that is not Dunlin's."""
+    lines = [f"HTTP/1.1 {status} Proxy", "Connection: close", f"Content-Length: {len(body)}"]
+    return "\r\n".join([*lines, *headers, "", body]).encode()
+
+
+def json_response(fields: object) -> bytes:
+    return response(200, "Content-Type: application/json", body=json.dumps(fields))
+
+
+def problem(status: int, code: str, **fields: object) -> bytes:
+    """Returns an error. Only with `in_doubt` does it look like that of a current node."""
+    body = json.dumps({"status": status, "code": code, "detail": code, **fields})
+    return response(status, "Content-Type: application/problem+json", body=body)
 
 
 def _relay(upstream: socket.socket, client: socket.socket, sent: list[Request]) -> None:

@@ -120,3 +120,28 @@ def test_a_session_passes_on_its_latest_token(db: Driver, proxy: Proxy) -> None:
     db("session", name="resumed", token=second)
     db("get", key="b", session="resumed", level="session")
     assert proxy.requests[-1].headers["x-dunlin-session"] == second
+
+
+def test_a_session_defaults_to_its_own_level(db: Driver, proxy: Proxy) -> None:
+    db("session", name="s")
+    db("put", key="k", value="1", session="s")
+    db("get", key="k", session="s")
+    assert all("consistency=session" in it.target for it in proxy.requests if "/kv/" in it.target)
+
+
+def test_a_session_takes_serial_writes(db: Driver) -> None:
+    db("session", name="s")
+    db("put", key="k", value="1", if_absent=True, session="s")
+    db("incr", key="k", by="1", session="s")
+    items = [command("incr", key="k", by="1"), command("put", key="plain", value="v")]
+    assert all(map(ok, db("batch", items=items, session="s")))
+    db("append", key="k", value="4", session="s")
+    db("update", key="k", value="5", session="s")
+    db("expire", key="k", ttl=60_000, session="s")
+    assert db("get", key="k", session="s")["value"] == b"345"
+    db("delete", key="k", if_value="345", session="s")
+
+
+def test_an_update_is_serial_at_any_level(db: Driver, keyspace: Keyspace) -> None:
+    db("update", key="k", value="v", level="one")
+    assert keyspace.contents() == {b"k": b"v"}

@@ -7,7 +7,7 @@ from dunlin.testing import Faults
 
 from driver import Driver, command, ok
 from keyspace import Keyspace
-from proxy import Proxy, Request, response
+from proxy import Proxy, Request, json_response, response
 
 # Each write, with the value that it leaves in place of "1".
 WRITES: dict[str, tuple[dict[str, Any], bytes | None]] = {
@@ -135,6 +135,38 @@ def test_a_later_rejection_leaves_a_write_in_doubt(
         assert db.is_in_doubt(write(db, "incr"))
     assert len(proxy.writes) == 2
     assert keyspace.contents() == {b"k": b"1"}
+
+
+def test_an_item_in_doubt_is_retried_with_its_id(
+    db: Driver, keyspace: Keyspace, proxy: Proxy
+) -> None:
+    plain = [command("put", key="a", value="1"), command("delete", key="none")]
+    serial = [
+        command("put", key="b", value="1", if_absent=True),
+        command("put", key="c", value="1", if_version=db("put", key="c", value="0"), ttl=60_000),
+        command("incr", key="d", by="1"),
+    ]
+    error = {"status": 504, "code": "TIMEOUT", "detail": "late", "in_doubt": True, "retry": "same"}
+
+    def time_out(request: Request) -> bytes | None:
+        if not (request.is_write and len(proxy.writes) == 1 and request.send_copy() == 200):
+            return None
+        keyspace.put("a", "later")
+        return json_response({"results": [error] * len(items)})
+
+    proxy.intercept = time_out
+    for items in (serial, plain):
+        proxy.requests.clear()
+        for answer in db("batch", items=items):
+            ok(answer)
+        assert len(proxy.writes) > 1
+    assert keyspace.contents() == {b"a": b"later", b"b": b"1", b"c": b"1", b"d": b"1"}
+
+
+def test_a_write_stays_in_doubt_when_its_node_dies(db: Driver, proxy: Proxy) -> None:
+    # An HTTP library that resends on its own reports only the refused connection.
+    proxy.intercept = lambda it: proxy.close() if it.is_write else None
+    assert db.is_in_doubt(answer := db.ask("incr", key="k", by="1", timeout=1000)), answer
 
 
 def test_redirects_are_not_followed(db: Driver, proxy: Proxy) -> None:

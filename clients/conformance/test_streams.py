@@ -90,6 +90,21 @@ def test_an_upload_is_safe_behind_a_proxy_that_resends_puts(
     assert is_one_post or keyspace.contents() == {b"k": b"later"}
 
 
+def test_an_upload_with_a_foreign_success_is_in_doubt(db: Driver, proxy: Proxy, path: str) -> None:
+    fill(path, 300_000)
+    proxy.intercept = lambda it: response(200) if it.is_write else None
+    assert db.is_in_doubt(db.ask("upload", key="k", path=path, timeout=2000))
+
+
+def test_a_put_of_over_16_mib_is_sent_once_without_an_id(db: Driver, proxy: Proxy) -> None:
+    proxy.intercept = lambda it: response(502) if it.is_write else None
+    assert db.is_in_doubt(db.ask("put", key="k", value=bytes(16 * MIB + 1), timeout=3000))
+    [request] = proxy.writes
+    assert request.method == "POST"
+    assert "write_id" not in request.target
+    assert request.raw.count(0) == 16 * MIB + 1
+
+
 @pytest.mark.slow
 def test_a_huge_value_streams_in_bounded_memory(
     language: Language, pytestconfig: pytest.Config, path: str

@@ -1,10 +1,14 @@
 """Watches. test_failover.py also freezes the node of a watch."""
 
-from dunlin.testing import Faults
+import json
+
+import httpx
+import pytest
+from dunlin.testing import Cluster, Faults
 
 from driver import Driver
 from keyspace import Keyspace
-from proxy import Proxy
+from proxy import Proxy, Request, problem, response
 
 
 def test_a_watch_of_a_prefix_reports_later_changes(db: Driver, keyspace: Keyspace) -> None:
@@ -42,6 +46,66 @@ def test_a_watch_resumes_after_a_cut(
         keyspace.put("k", "missed")
     assert {it["type"] for it in db.changes_until("w", b"k", b"missed")} == {"put"}
     assert any("/watch/" in it.target for it in proxy.requests)
+
+
+def ready_then(http: httpx.Client, request: Request, rest: str) -> bytes:
+    """Returns a stream with the node's own `ready` event."""
+    with http.stream("GET", request.node.url + request.target) as stream:
+        ready = "\n".join(iter(stream.iter_lines().__next__, ""))
+    return response(200, "Content-Type: text/event-stream", body=f"{ready}\n\n{rest}")
+
+
+def test_a_watch_moves_on_after_a_failure_event(
+    db: Driver, http: httpx.Client, keyspace: Keyspace, proxy: Proxy
+) -> None:
+    error = {"status": 429, "code": "TOO_MANY_REQUESTS", "detail": "slow down"}
+    error |= {"in_doubt": False, "retry": "same"}
+    event = f"event: failure\ndata: {json.dumps(error)}\n\n"
+    keyspace.put("k", "old")
+    proxy.intercept = lambda it: ready_then(http, it, event) if len(proxy.requests) == 1 else None
+    db("watch", name="w", key="k", initial=True)
+    assert db.changes_until("w", b"k", b"old")[0]["type"] == "reset"
+    assert proxy.requests[0].node is not proxy.requests[1].node
+    assert all("require_quorum=true" in it.target for it in proxy.requests)
+
+
+def test_a_watch_waits_while_only_old_nodes_respond(
+    db: Driver, http: httpx.Client, keyspace: Keyspace, proxy: Proxy
+) -> None:
+    def replace(request: Request) -> bytes | None:
+        if len(proxy.requests) == 1:
+            return ready_then(http, request, "")
+        return problem(400, "INVALID_ARGUMENT") if len(proxy.requests) <= 4 else None
+
+    proxy.intercept = replace
+    db("watch", name="w", key="k")
+    keyspace.put("k", "v")
+    assert db("next", name="w")["value"] == b"v"
+
+
+def test_a_watch_finds_a_large_value_that_a_quorum_lacks(
+    db: Driver, other: Driver, proxy: Proxy
+) -> None:
+    db("watch", name="w", key="k")
+    missing = problem(404, "NOT_FOUND", in_doubt=False)
+    proxy.intercept = lambda it: None if "consistency=all" in it.target else missing
+    other("put", key="k", value=bytes(300_000))
+    assert len(db("next", name="w", cancel_after=10_000)["value"]) == 300_000
+
+
+@pytest.mark.slow
+def test_a_watch_leaves_a_partitioned_node_that_still_sends_heartbeats(
+    db: Driver, other: Driver, cluster: Cluster, proxy: Proxy, outages: Faults
+) -> None:
+    db("watch", name="w", prefix="k")
+    stream = proxy.requests[-1]
+    outages.partition(stream.node)
+    other.connect(urls=[it.url for it in cluster.nodes if it is not stream.node])
+    other("put", key="k", value="missed")
+    received = stream.response_bytes
+    assert db("next", name="w", cancel_after=50_000)["value"] == b"missed"
+    assert stream.response_bytes > received, "the node was silent"
+    assert proxy.requests[-1].node is not stream.node
 
 
 def test_waiting_for_a_change_can_be_cancelled(db: Driver) -> None:

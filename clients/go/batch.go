@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"net/http"
+	"slices"
 	"sync"
 	"time"
 )
@@ -77,13 +78,23 @@ type itemReply struct {
 	wireEntry
 }
 
+type batchReply struct {
+	Results []itemReply
+	Session string
+	Clock   int64
+}
+
+func (b batchReply) valid() bool {
+	isEmpty := func(item itemReply) bool { return item.Code == "" && !item.valid() }
+	return !slices.ContainsFunc(b.Results, isEmpty)
+}
+
 // runChunk fills in all results. It also returns the error of a request that failed as a whole.
 func (c *Client) runChunk(ctx context.Context, ops []Op, results []Result) error {
 	var items []batchItem
 	var singles []func()
 	for i, op := range ops {
-		hasOwnLevel := c.levelFor(op.serial) != c.levelFor(false)
-		if op.verb == "" || op.err != nil || op.needsRaw() || hasOwnLevel {
+		if op.verb == "" || op.err != nil || op.needsRaw() {
 			singles = append(singles, func() { results[i] = c.begin(ctx).do(op) })
 		} else {
 			items = append(items, batchItem{op: op, result: &results[i]})
@@ -121,7 +132,7 @@ func (k *call) sendBatch(items []batchItem) (replies []itemReply, err error) {
 		return nil, nil
 	}
 	c := k.client
-	r := c.kvRequest(http.MethodPost, ":batch", false)
+	r := c.kvRequest(http.MethodPost, ":batch")
 	maxBytes := int64(len(items)+1) * maxReplyBytes
 	for _, item := range items {
 		if item.op.verb == "get" {
@@ -139,13 +150,8 @@ func (k *call) sendBatch(items []batchItem) (replies []itemReply, err error) {
 		if r.writes {
 			r.set("elapsed_millis", decimal(time.Since(k.id.created).Milliseconds()))
 		}
-		var reply struct {
-			Results []itemReply
-			Session string
-			Clock   int64
-		}
 		started := time.Now()
-		res, f := k.fetch(r, &reply, maxBytes)
+		reply, res, f := fetch[batchReply](k, r, maxBytes)
 		if f != nil {
 			return f
 		}

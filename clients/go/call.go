@@ -8,7 +8,7 @@ import (
 )
 
 const (
-	minRetry        = 100 * time.Millisecond
+	maxReserve      = 100 * time.Millisecond
 	maxFirstAttempt = 2 * time.Second
 	maxAttempt      = time.Minute
 )
@@ -19,6 +19,7 @@ type call struct {
 	ctx         context.Context
 	deadline    time.Time
 	attemptTime time.Duration
+	reserve     time.Duration // the time that a retry needs, unless the call is in doubt
 	node        int
 	passes      int
 	id          writeID
@@ -35,6 +36,7 @@ func (c *Client) begin(ctx context.Context) *call {
 		ctx:         ctx,
 		deadline:    time.Now().Add(timeout),
 		attemptTime: min(timeout/5, maxFirstAttempt),
+		reserve:     min(timeout/20, maxReserve),
 	}
 }
 
@@ -59,7 +61,7 @@ func (k *call) run(attempt func(*call) *failure) error {
 		}
 		// A retry with no time to finish would turn a definite failure into a write in doubt.
 		left := time.Until(k.deadline)
-		if k.retries.last != nil && !k.retries.inDoubt && left < min(k.attemptTime/2, minRetry) {
+		if k.retries.last != nil && !k.retries.inDoubt && left < k.reserve {
 			sleep(k.ctx, left)
 		}
 		if k.interruption() != nil || time.Until(k.deadline) <= 0 {
@@ -128,13 +130,9 @@ func (k *call) estimate() (estimate, *failure) {
 
 func (k *call) hello() (estimate, *failure) {
 	c := k.client
-	var h hello
-	res, f := k.fetch(c.request(http.MethodGet, "hello", ""), &h, maxReplyBytes)
+	h, res, f := fetch[hello](k, c.request(http.MethodGet, "hello", ""), maxReplyBytes)
 	if f != nil {
 		return estimate{}, f
-	}
-	if h.TimeMicros <= 0 {
-		return estimate{}, res.foreign()
 	}
 	return c.clock.sample(c.keyspace, h, headerInt(res.Header, clockHeader), time.Now()), nil
 }

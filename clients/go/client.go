@@ -14,7 +14,7 @@ import (
 	"time"
 )
 
-// A Level is a consistency level. The zero Level is the keyspace's default.
+// A Level is a consistency level. The zero Level is the keyspace's default, or the session's.
 type Level string
 
 // Consistency levels. See also [Bounded] and [Client.Session].
@@ -77,8 +77,8 @@ func (c *Client) Close() error {
 	return nil
 }
 
-// At returns a view that uses this level. Conditional writes, Incr, Append, Expire and Update are
-// always serial, so call them without a level.
+// At returns a view that uses this level. Conditional writes, Incr, Append and Expire are always
+// serial, so call them without a level. Update ignores the level.
 func (c *Client) At(level Level) *Client {
 	view := *c
 	view.level = level

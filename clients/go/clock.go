@@ -35,6 +35,8 @@ type hello struct {
 	Basis      string `json:"basis"`
 }
 
+func (h hello) valid() bool { return h.TimeMicros > 0 }
+
 type writeID struct {
 	text    string
 	created time.Time

@@ -46,6 +46,8 @@ type wireEntry struct {
 	Number          *int64            `json:"number"`
 }
 
+func (w wireEntry) valid() bool { return w.Version.valid() }
+
 func (w wireEntry) entry() Entry {
 	value := w.ValueBase64
 	if w.Value != nil {

@@ -6,6 +6,7 @@ import (
 	"net/http"
 	"net/http/httptest"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -63,9 +64,15 @@ func TestInvalidCallsSendNothing(t *testing.T) {
 func TestForeignServers(t *testing.T) {
 	ctx, foreign := context.Background(), &dunlin.Error{Code: "BAD_FRAME"}
 	for _, status := range []int{200, 307, 404} {
+		var requests atomic.Int32
 		db := mock(t, func(w http.ResponseWriter, r *http.Request) {
 			if r.URL.Path == "/elsewhere" {
 				t.Error("followed a redirect")
+			}
+			// This ends the retries after a foreign success.
+			if status == 200 && requests.Add(1)%2 == 0 {
+				http.NotFound(w, r)
+				return
 			}
 			w.Header().Set("Location", "/elsewhere")
 			w.WriteHeader(status)

@@ -166,17 +166,19 @@ func (l *Lock) post(k *call, action string, body fields, wait time.Duration) (
 	r.setJSON(body.encode())
 	err = k.run(func(k *call) *failure {
 		sent = time.Now()
-		res, f := k.send(r)
-		if wait > 0 {
-			k.deadline = sent
+		if action == "acquire" {
+			granted, _, f := fetch[grant](k, r, maxReplyBytes)
+			l.token = string(granted.Token)
+			if wait > 0 {
+				k.deadline = sent
+			}
+			return f
 		}
+		res, f := k.send(r)
 		if f != nil {
 			return f
 		}
 		defer res.close()
-		if action == "acquire" {
-			return l.readGrant(res)
-		}
 		if res.StatusCode != http.StatusNoContent {
 			return res.foreign()
 		}
@@ -185,12 +187,6 @@ func (l *Lock) post(k *call, action string, body fields, wait time.Duration) (
 	return sent, err
 }
 
-func (l *Lock) readGrant(res *response) *failure {
-	var grant struct{ Token Version }
-	f := res.decode(&grant, maxReplyBytes)
-	if f == nil && !grant.Token.valid() {
-		return res.foreign()
-	}
-	l.token = string(grant.Token)
-	return f
-}
+type grant struct{ Token Version }
+
+func (g grant) valid() bool { return g.Token.valid() }

@@ -1,6 +1,7 @@
 package dunlin
 
 import (
+	"encoding/base64"
 	"math"
 	"net/url"
 	"time"
@@ -16,7 +17,6 @@ type Op struct {
 	value      []byte
 	fields     fields // named as in the HTTP interface
 	attributes url.Values
-	serial     bool
 	keepTTL    bool
 	err        error
 }
@@ -34,7 +34,7 @@ func DeleteOp(key string, options ...Option) Op { return newOp("delete", key, ni
 
 // IncrOp is [Client.Incr] in a batch.
 func IncrOp(key string, by int64, options ...Option) Op {
-	return newOp("incr", key, nil, append([]Option{serialField("by", by)}, options...))
+	return newOp("incr", key, nil, append([]Option{field("by", by)}, options...))
 }
 
 // AppendOp is [Client.Append] in a batch.
@@ -49,7 +49,6 @@ func ExpireOp(key string, ttl time.Duration, options ...Option) Op {
 
 func newOp(verb, key string, value []byte, options []Option) Op {
 	op := Op{verb: verb, key: key, value: value, fields: fields{}, err: checkKey(key)}
-	op.serial = verb == "append" || verb == "expire"
 	for _, option := range options {
 		if option != nil {
 			option(&op)
@@ -110,24 +109,21 @@ func Attributes(attributes map[string]string) Option {
 func IfVersion(version Version) Option {
 	return func(op *Op) {
 		op.require(version.valid(), "IfVersion needs the version that a read or write returned")
-		serialField("if_version", string(version))(op)
+		field("if_version", string(version))(op)
 	}
 }
 
 // IfValue writes only if the key has this value. With attributes or values over 256 KiB, use
 // [IfVersion] instead.
 func IfValue(value []byte) Option {
-	return func(op *Op) {
-		op.fields.setBytes("if_value", value)
-		op.serial = true
-	}
+	return field("if_value_base64", base64.StdEncoding.EncodeToString(value))
 }
 
 // IfAbsent writes only if the key has no value.
-func IfAbsent() Option { return serialField("if_absent", true) }
+func IfAbsent() Option { return field("if_absent", true) }
 
 // IfPresent writes only if the key has a value.
-func IfPresent() Option { return serialField("if_present", true) }
+func IfPresent() Option { return field("if_present", true) }
 
 // IfAfter puts only if the new value sorts after the current one, as fencing tokens do. It has the
 // limits of [IfValue].
@@ -139,14 +135,17 @@ func Min(sum int64) Option { return fieldOf("incr", "min", sum, "Min applies onl
 // Max is the highest sum that Incr may produce.
 func Max(sum int64) Option { return fieldOf("incr", "max", sum, "Max applies only to Incr") }
 
-func serialField(name string, value any) Option {
-	return func(op *Op) { op.fields[name], op.serial = value, true }
+func field(name string, value any) Option {
+	return func(op *Op) {
+		op.require(op.verb != "update", "check Update's conditions in `change`")
+		op.fields[name] = value
+	}
 }
 
 func fieldOf(verb, name string, value any, otherwise string) Option {
 	return func(op *Op) {
 		op.require(op.verb == verb, otherwise)
-		serialField(name, value)(op)
+		field(name, value)(op)
 	}
 }
 

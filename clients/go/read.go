@@ -85,7 +85,7 @@ func (d *Download) Close() error {
 }
 
 func (k *call) open(key string) (d *Download, f *failure) {
-	r := k.client.kvRequest(http.MethodGet, "/"+escape(key), false)
+	r := k.client.kvRequest(http.MethodGet, "/"+escape(key))
 	res, f := k.send(r)
 	if f != nil {
 		return nil, f
@@ -112,14 +112,18 @@ func (k *call) open(key string) (d *Download, f *failure) {
 	return &Download{metadata, res.ContentLength, res, attributes}, nil
 }
 
+type description struct {
+	Version    Version
+	Attributes []struct{ Name, Value string }
+}
+
+func (d description) valid() bool { return d.Version.valid() }
+
 // fetchAttributes repeats a read for the attributes that its headers could not carry.
 func (k *call) fetchAttributes(r *request, version Version) (url.Values, *failure) {
-	var described struct {
-		Version    Version
-		Attributes []struct{ Name, Value string }
-	}
 	r.set("attributes", "true")
-	if _, f := k.fetch(r, &described, 4*maxReplyBytes); f != nil {
+	described, _, f := fetch[description](k, r, 4*maxReplyBytes)
+	if f != nil {
 		return nil, f
 	}
 	if described.Version != version {

@@ -46,10 +46,12 @@ func (c *Client) request(method, route, suffix string) *request {
 }
 
 // kvRequest returns a request with the client's level and session.
-func (c *Client) kvRequest(method, suffix string, serial bool) *request {
+func (c *Client) kvRequest(method, suffix string) *request {
 	r := c.request(method, "kv", suffix)
-	r.session = c.session
-	r.set("consistency", string(c.levelFor(serial)))
+	if r.session = c.session; r.session != nil {
+		r.set("consistency", "session")
+	}
+	r.set("consistency", string(c.level))
 	return r
 }
 
@@ -107,14 +109,22 @@ func (k *call) send(r *request) (*response, *failure) {
 	return res, nil
 }
 
+// A reply is the JSON of a successful response.
+type reply interface {
+	// valid reports whether it has the fields that a node would send.
+	valid() bool
+}
+
 // fetch sends a request, and decodes a JSON response of up to maxBytes.
-func (k *call) fetch(r *request, into any, maxBytes int64) (*response, *failure) {
-	res, f := k.send(r)
-	if f != nil {
-		return nil, f
+func fetch[T reply](k *call, r *request, maxBytes int64) (body T, res *response, f *failure) {
+	if res, f = k.send(r); f != nil {
+		return body, nil, f
 	}
 	defer res.close()
-	return res, res.decode(into, maxBytes)
+	if f = res.decode("application/json", &body, maxBytes); f == nil && !body.valid() {
+		f = res.foreign()
+	}
+	return body, res, f
 }
 
 func (c *Client) httpRequest(node int, r *request) (*http.Request, error) {
@@ -151,7 +161,7 @@ func (r *response) missing(err error, connected bool) *failure {
 	switch {
 	// In TLS 1.3, this alert arrives after the client has finished its handshake.
 	case alert && strings.Contains(op.Err.Error(), "certificate"):
-		return &failure{kind: unusable, err: ErrUnauthenticated.with(
+		return &failure{kind: unusable, err: ErrConnect.with(
 			"%s needs a valid client certificate from its own CA: %w", r.url, err)}
 	case connected:
 		return r.incomplete(err)

@@ -1,7 +1,6 @@
 package dunlin
 
 import (
-	"cmp"
 	"context"
 	"encoding/json"
 	"io"
@@ -36,15 +35,11 @@ func (p problem) failure(writes bool) *failure {
 		return &failure{kind: unusable, err: errorf("VERSION_MISMATCH",
 			"the node is too old, so upgrade it to 0.1.2 or later. It said: %s", p.Detail)}
 	}
-	inDoubt := p.Status >= 500
-	if p.InDoubt != nil {
-		inDoubt = *p.InDoubt
-	}
 	return &failure{
 		kind:     answered,
 		err:      &Error{Code: p.Code, Detail: p.Detail},
 		status:   p.Status,
-		mayApply: writes && inDoubt,
+		mayApply: writes && p.InDoubt != nil && *p.InDoubt,
 		settled:  p.Settled,
 		retry:    p.Retry,
 	}
@@ -69,8 +64,8 @@ func (r *response) version() (Version, *failure) {
 	return version, nil
 }
 
-func (r *response) decode(into any, maxBytes int64) *failure {
-	if !r.hasType("application/json") {
+func (r *response) decode(mediaType string, into any, maxBytes int64) *failure {
+	if !r.hasType(mediaType) {
 		return r.foreign()
 	}
 	if err := json.NewDecoder(io.LimitReader(r, maxBytes)).Decode(into); err != nil {
@@ -83,36 +78,33 @@ func (r *response) decode(into any, maxBytes int64) *failure {
 
 // refusal classifies a response with an error status.
 func (r *response) refusal() *failure {
-	if !r.hasType("application/problem+json") {
-		return r.foreign()
-	}
-	body, err := io.ReadAll(io.LimitReader(r, maxReplyBytes))
-	if err != nil {
-		return r.incomplete(err)
+	var body json.RawMessage
+	if f := r.decode("application/problem+json", &body, maxReplyBytes); f != nil {
+		return f
 	}
 	var p problem
-	if json.Unmarshal(body, &p) != nil || p.Code == "" || p.Status != r.StatusCode {
+	if json.Unmarshal(body, &p) != nil || p.Code == "" || p.Status != r.StatusCode ||
+		p.InDoubt == nil && isAmbiguous(p.Status) {
 		return r.foreign()
 	}
-	f := p.failure(r.writes)
-	if p.InDoubt == nil && p.Status >= 500 {
-		// Neither an old node nor a proxy says whether to retry.
-		f.kind = lost
-	}
-	return f
+	return p.failure(r.writes)
+}
+
+// isAmbiguous reports whether a proxy may send this status after it has delivered the request.
+func isAmbiguous(status int) bool {
+	return status/100 == 2 || status >= 500 || status == http.StatusRequestTimeout || status == 499
 }
 
 // foreign classifies a response that is not Dunlin's.
 func (r *response) foreign() *failure {
-	codes := map[int]string{401: "UNAUTHENTICATED", 403: "FORBIDDEN", 413: "VALUE_TOO_LARGE"}
-	status := r.StatusCode
-	f := &failure{err: errorf(cmp.Or(codes[status], "BAD_FRAME"),
-		"the response of %s (status %d) is not Dunlin's: check the URL and proxy", r.url, status)}
-	if status >= 500 || status == http.StatusRequestTimeout || status == 499 {
-		f.kind, f.err.Code = lost, ErrConnect.Code
+	f := &failure{err: errorf("BAD_FRAME",
+		"%s sent a %d that is not Dunlin's: check the URL and proxy", r.url, r.StatusCode)}
+	if r.StatusCode >= 500 {
+		f.err.Code = ErrConnect.Code
 	}
-	// A success may be a node's, which a proxy has altered.
-	f.mayApply = r.writes && (f.kind == lost || status/100 == 2)
+	if isAmbiguous(r.StatusCode) {
+		f.kind, f.mayApply = lost, r.writes
+	}
 	return f
 }
 
@@ -120,7 +112,10 @@ func (r *response) incomplete(err error) *failure {
 	if err == io.EOF {
 		err = io.ErrUnexpectedEOF
 	}
-	detail := ErrReadTimeout.with("no complete response from %s: %w", r.url, r.reason(err))
+	detail := ErrConnect.with("no complete response from %s: %w", r.url, r.reason(err))
+	if r.ctx.Err() != nil {
+		detail.Code = ErrReadTimeout.Code
+	}
 	return &failure{kind: lost, err: detail, mayApply: r.writes}
 }
 

@@ -9,8 +9,8 @@ type failureKind int
 const (
 	permanent   failureKind = iota // a local error, or another status that is not Dunlin's
 	unreachable                    // no connection
+	lost                           // no complete response, or an ambiguous one
 	unusable                       // a rejected TLS handshake, or an old node
-	lost                           // no complete response
 	answered                       // a node's error
 )
 
@@ -29,9 +29,9 @@ func (f *failure) blamesNode() bool {
 	return f.kind != permanent && (f.kind != answered || f.status >= 500)
 }
 
-// isTransient reports whether a watch or lock can outlast the failure.
+// isTransient reports whether another attempt may succeed.
 func (f *failure) isTransient() bool {
-	return f.kind == unreachable || f.kind == lost || f.retry != ""
+	return f.kind != permanent && (f.kind != answered || f.retry != "")
 }
 
 type step int

@@ -42,6 +42,8 @@ type page struct {
 	Cursor  string
 }
 
+func (p page) valid() bool { return p.Entries != nil }
+
 // Scan yields entries, and ends after an error. It fetches pages as needed, each with its own
 // timeout. A scan is not a snapshot.
 func (c *Client) Scan(ctx context.Context, options ScanOptions) iter.Seq2[Entry, error] {
@@ -56,7 +58,7 @@ func (c *Client) scan(ctx context.Context, o ScanOptions, yield func(Entry, erro
 	if o.Limit < 0 {
 		return ErrInvalidArgument.with("the limit is negative: use 0 for all keys")
 	}
-	r := c.kvRequest(http.MethodGet, "", false)
+	r := c.kvRequest(http.MethodGet, "")
 	r.set("prefix", o.Prefix)
 	r.set("start", o.Start)
 	r.set("end", o.End)
@@ -64,7 +66,11 @@ func (c *Client) scan(ctx context.Context, o ScanOptions, yield func(Entry, erro
 	r.set("keys_only", strconv.FormatBool(o.KeysOnly))
 	for left := cmp.Or(o.Limit, math.MaxInt); left > 0; {
 		r.set("limit", strconv.Itoa(min(left, maxPageKeys)))
-		p, err := c.page(ctx, r)
+		var p page
+		err := c.begin(ctx).run(func(k *call) (f *failure) {
+			p, _, f = fetch[page](k, r, maxPageBytes)
+			return f
+		})
 		if err != nil {
 			return err
 		}
@@ -87,16 +93,4 @@ func (c *Client) scan(ctx context.Context, o ScanOptions, yield func(Entry, erro
 		r.set("cursor", p.Cursor)
 	}
 	return nil
-}
-
-func (c *Client) page(ctx context.Context, r *request) (p page, err error) {
-	err = c.begin(ctx).run(func(k *call) *failure {
-		p = page{}
-		res, f := k.fetch(r, &p, maxPageBytes)
-		if f == nil && p.Entries == nil {
-			return res.foreign()
-		}
-		return f
-	})
-	return p, err
 }

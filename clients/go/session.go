@@ -1,7 +1,6 @@
 package dunlin
 
 import (
-	"cmp"
 	"context"
 	"sync/atomic"
 	"time"
@@ -13,7 +12,8 @@ type session struct {
 }
 
 // Session returns a view that reads its own writes through any node. Pass "" for a new session, or
-// a [Client.SessionToken] to resume one. A session runs one call at a time.
+// a [Client.SessionToken] to resume one. A session runs one call at a time, by default at the level
+// "session".
 func (c *Client) Session(token string) *Client {
 	view := c.At("")
 	view.session = &session{busy: make(chan struct{}, 1)}
@@ -34,14 +34,6 @@ func (c *Client) sessionless() *Client {
 	view := c.At("")
 	view.session = nil
 	return view
-}
-
-// levelFor returns the level of a request. Serial writes would reject the level "session".
-func (c *Client) levelFor(serial bool) Level {
-	if c.session == nil || serial {
-		return c.level
-	}
-	return cmp.Or(c.level, "session")
 }
 
 func (s *session) enter(ctx context.Context, deadline time.Time) bool {

@@ -17,13 +17,13 @@ func (c *Client) Update(
 	ctx context.Context, key string, change func(old []byte) ([]byte, error), options ...Option,
 ) ([]byte, error) {
 	update := newOp("update", key, nil, options)
-	if update.require(!update.serial, "check Update's conditions in `change`"); update.err != nil {
+	if update.err != nil {
 		return nil, update.err
 	}
 	// Each step gets a whole timeout, since a write that starts just before its end is in doubt.
-	deadline := time.Now().Add(c.timeout)
+	serial, deadline := c.At(Serial), time.Now().Add(c.timeout)
 	for round := 0; ; round++ {
-		old, attributes, err := c.At(Serial).begin(ctx).get(key)
+		old, attributes, err := serial.begin(ctx).get(key)
 		if err != nil && !errors.Is(err, ErrNotFound) {
 			return nil, err
 		}
@@ -35,7 +35,7 @@ func (c *Client) Update(
 		if op.attributes == nil {
 			op.attributes = attributes
 		}
-		if err = c.begin(ctx).do(op).Err; err == nil {
+		if err = serial.begin(ctx).do(op).Err; err == nil {
 			return value, nil
 		}
 		if !errors.Is(err, ErrConditionFailed) || time.Now().After(deadline) {

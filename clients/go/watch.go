@@ -72,6 +72,7 @@ func (c *Client) Watch(ctx context.Context, options WatchOptions) (*Watch, error
 	r.set("initial", strconv.FormatBool(options.Initial))
 	r.set("keys_only", strconv.FormatBool(options.KeysOnly))
 	r.set("heartbeat", millis(heartbeat))
+	r.set("require_quorum", "true")
 	w := &Watch{client: c.sessionless(), request: r, deliveries: make(chan delivery)}
 	w.ctx, w.cancel = c.bind(context.WithoutCancel(ctx))
 
@@ -151,7 +152,7 @@ func (w *Watch) follow(stream *eventStream) error {
 			started := time.Now()
 			f = w.deliver(stream)
 			stream.res.close()
-			if f.blamesNode() && w.ctx.Err() == nil {
+			if f.isTransient() && w.ctx.Err() == nil {
 				w.client.avoid(stream.node)
 			}
 			if stream = nil; time.Since(started) > maxSilence {

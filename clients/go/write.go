@@ -74,8 +74,7 @@ func (k *call) do(op Op) (result Result) {
 		result.Entry, _, result.Err = k.get(op.key)
 	case op.verb == "put" && len(op.value) > maxRetriedBytes:
 		result.Version, result.Err = k.upload(op, bytes.NewReader(op.value))
-	// A retry must not change its form, so an op from a batch stays JSON.
-	case op.needsRaw(), op.verb == "put" && op.fitsRaw() && k.id.text == "":
+	case op.needsRaw(), op.verb == "put" && op.fitsRaw():
 		result.Version, result.Err = k.writeRaw(op)
 	default:
 		result = k.writeJSON(op)
@@ -112,14 +111,11 @@ func (op Op) result(reply wireEntry) Result {
 }
 
 func (k *call) writeJSON(op Op) Result {
-	r := k.client.kvRequest(http.MethodPost, ":"+op.verb, op.serial)
+	r := k.client.kvRequest(http.MethodPost, ":"+op.verb)
 	r.setJSON(op.item().encode())
 	var reply wireEntry
-	err := k.write(r, func() *failure {
-		res, f := k.fetch(r, &reply, maxReplyBytes)
-		if f == nil && !reply.Version.valid() {
-			return res.foreign()
-		}
+	err := k.write(r, func() (f *failure) {
+		reply, _, f = fetch[wireEntry](k, r, maxReplyBytes)
 		return f
 	})
 	if err != nil {
@@ -165,7 +161,7 @@ func (c *Client) rawRequest(method string, op Op) (*request, error) {
 		return nil, ErrInvalidArgument.with(
 			"IfValue and IfAfter allow no attributes, and no value over 256 KiB: use IfVersion")
 	}
-	r := c.kvRequest(method, "/"+escape(op.key), op.serial)
+	r := c.kvRequest(method, "/"+escape(op.key))
 	for _, name := range []string{"ttl", "expires_at_millis"} {
 		if value, ok := op.fields[name]; ok {
 			r.set(name, fmt.Sprint(value))

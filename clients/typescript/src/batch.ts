@@ -1,4 +1,4 @@
-import { entryOf, keyBytes, toJson, type JsonEntry } from "./encoding.js";
+import { entryOf, keyBytes, toJson, VERSION, type JsonEntry } from "./encoding.js";
 import { asDunlinError, type DunlinError } from "./errors.js";
 import { Call } from "./link/call.js";
 import type { WriteId } from "./link/clock.js";
@@ -132,12 +132,16 @@ async function send(call: Call, node: URL, items: Sent[]): Promise<void> {
       throw error;
     });
     if (!body) return;
-    if (!Array.isArray(body.results) || body.results.length !== items.length)
-      throw response.foreign();
+    const isValid = Array.isArray(body.results) && body.results.every(isResult);
+    if (!isValid || body.results.length !== items.length) throw response.foreign();
     link.clock.observe(Number(body.clock));
     if (session && body.session) session.token = body.session;
     for (const [index, item] of items.entries()) item.result = body.results[index];
   });
+}
+
+function isResult(json: Partial<Problem & JsonWritten> | null): boolean {
+  return typeof json?.code === "string" || VERSION.test(json?.version ?? "");
 }
 
 /** Returns an item's result, and sends the item alone if it has no final one. */

@@ -57,7 +57,7 @@ export class Keyspace {
     return Call.run(this.#scope, options, (call) => get(call, checked));
   }
 
-  /** Stores a value, and returns its version. */
+  /** Stores a value, and returns its version. Above 16 MiB, it is sent only once. */
   async put(key: Bytes, value: Bytes, options: PutOptions & LevelOptions = {}): Promise<string> {
     return (await this.#write({ op: "put", key, value }, options)).version;
   }

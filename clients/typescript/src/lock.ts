@@ -1,5 +1,5 @@
 import { randomUUID } from "node:crypto";
-import { millis } from "./encoding.js";
+import { millis, VERSION } from "./encoding.js";
 import { DunlinError, hasCode } from "./errors.js";
 import { Call, MAX_ATTEMPT_MILLIS } from "./link/call.js";
 import type { Scope } from "./link/link.js";
@@ -135,7 +135,7 @@ export async function acquire(
         const json = JSON.stringify({ name, holder, lease: `${lease}ms`, wait: `${wait}ms` });
         const request = { ...postJson(`${call.path("locks")}:acquire`, json), wait };
         requests++;
-        const { token } = await call.send(node, request, (it) => it.json<Grant>("token"));
+        const { token } = await call.send(node, request, readGrant);
         return { name, lease, token, sentAt };
       });
       if (remaining(grant) < lease / 2) {
@@ -151,6 +151,12 @@ export async function acquire(
     }
   } while (performance.now() < end);
   return null;
+}
+
+async function readGrant(response: Response): Promise<{ token: string }> {
+  const grant = await response.json<{ token: string }>("token");
+  if (!VERSION.test(grant.token)) throw response.foreign();
+  return grant;
 }
 
 function remaining({ sentAt, lease }: Grant): number {

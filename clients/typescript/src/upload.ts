@@ -1,13 +1,12 @@
 import { Readable } from "node:stream";
 import { bytes, SMALL_VALUE_BYTES } from "./encoding.js";
 import { asDunlinError, invalid } from "./errors.js";
-import { Call, MAX_ATTEMPT_MILLIS } from "./link/call.js";
+import { Call } from "./link/call.js";
 import type { Scope } from "./link/link.js";
-import { Attempts, Failure } from "./link/retry.js";
 import { abortable } from "./link/waiting.js";
 import { Mutation } from "./mutation.js";
 import type { Bytes, LevelOptions, PutOptions, Written } from "./types.js";
-import { readStored, write } from "./write.js";
+import { sendOnce, write } from "./write.js";
 
 export async function upload(
   scope: Scope,
@@ -26,7 +25,7 @@ export async function upload(
       return await Call.run(scope, options, (call) => write(call, mutation));
     }
     const call = new Call(scope, options);
-    return await call.inSession(() => sendOnce(call, mutation, head, chunks));
+    return await call.inSession(() => sendOnce(call, mutation, chunks));
   } catch (error) {
     throw asDunlinError(error);
   } finally {
@@ -55,29 +54,4 @@ async function readHead(chunks: AsyncIterator<Buffer>): Promise<Buffer> {
     size += next.value.length;
   }
   return Buffer.concat(head);
-}
-
-async function sendOnce(
-  call: Call,
-  mutation: Mutation,
-  head: Buffer,
-  rest: AsyncIterable<Buffer>,
-): Promise<Written> {
-  const progress = { isSent: false };
-  async function* body() {
-    yield head;
-    yield* rest;
-    progress.isSent = true;
-  }
-  const node = await call.retry((node) => call.hello(node).then(() => node));
-  // Proxies resend a PUT, but not a POST.
-  const request = { ...mutation.request(call), method: "POST", body: body() } as const;
-  try {
-    return await call.send(node, request, readStored, Math.min(call.timeout, MAX_ATTEMPT_MILLIS));
-  } catch (error) {
-    if (!(error instanceof Failure)) throw error;
-    const attempts = new Attempts(true);
-    attempts.record(progress.isSent ? error : error.beforeWrite());
-    throw attempts.error(call.scope.link.interruption(call.signal));
-  }
 }

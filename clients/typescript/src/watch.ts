@@ -103,6 +103,7 @@ export class Watch implements AsyncIterable<Change> {
       keys_only: keysOnly,
       resume: this.#token,
       heartbeat: HEARTBEAT,
+      require_quorum: true,
     };
     const read = async (response: Response) => {
       const rest = events(response, SILENCE_MILLIS);

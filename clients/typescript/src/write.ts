@@ -1,9 +1,13 @@
-import type { Call } from "./link/call.js";
+import { VERSION } from "./encoding.js";
+import { MAX_ATTEMPT_MILLIS, type Call } from "./link/call.js";
 import type { WriteId } from "./link/clock.js";
 import type { Response } from "./link/response.js";
 import { Attempts, Failure } from "./link/retry.js";
 import type { Mutation } from "./mutation.js";
 import type { Written } from "./types.js";
+
+/** A longer transfer might outlast its id. */
+const MAX_RETRIED_BYTES = 16 << 20;
 
 export interface JsonWritten {
   version: string;
@@ -17,6 +21,7 @@ export function write(
   attempts = new Attempts(true),
   id?: WriteId,
 ): Promise<Written> {
+  if ((mutation.value?.length ?? 0) > MAX_RETRIED_BYTES) return sendOnce(call, mutation);
   const { link, keyspace } = call.scope;
   return call.retry(async (node) => {
     id ??= link.clock.generate(await call.estimate(node));
@@ -34,15 +39,42 @@ export function write(
   }, attempts);
 }
 
+/** Stores the mutation's value followed by `rest`, without an id and therefore without retries. */
+export async function sendOnce(
+  call: Call,
+  mutation: Mutation,
+  rest?: AsyncIterable<Buffer>,
+): Promise<Written> {
+  const progress = { isSent: false };
+  async function* body() {
+    if (mutation.value) yield mutation.value;
+    if (rest) yield* rest;
+    progress.isSent = true;
+  }
+  const node = await call.retry((node) => call.hello(node).then(() => node));
+  // Proxies resend a PUT, but not a POST.
+  const request = { ...mutation.request(call), method: "POST", body: body() } as const;
+  try {
+    return await call.send(node, request, readStored, Math.min(call.timeout, MAX_ATTEMPT_MILLIS));
+  } catch (error) {
+    if (!(error instanceof Failure)) throw error;
+    const attempts = new Attempts(true);
+    attempts.record(progress.isSent ? error : error.beforeWrite());
+    throw attempts.error(call.scope.link.interruption(call.signal));
+  }
+}
+
 /** Reads the response to a raw value. */
-export async function readStored(response: Response): Promise<Written> {
+async function readStored(response: Response): Promise<Written> {
   const version = response.version();
   await response.body();
   return { version, number: null };
 }
 
 async function readWritten(response: Response): Promise<Written> {
-  return writtenOf(await response.json<JsonWritten>("version"));
+  const json = await response.json<JsonWritten>("version");
+  if (!VERSION.test(json.version)) throw response.foreign();
+  return writtenOf(json);
 }
 
 export function writtenOf({ version, number }: JsonWritten): Written {

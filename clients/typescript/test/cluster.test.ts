@@ -2,6 +2,7 @@ import assert from "node:assert/strict";
 import { Readable } from "node:stream";
 import { buffer } from "node:stream/consumers";
 import { test } from "node:test";
+import { setImmediate } from "node:timers/promises";
 import { Cluster } from "../src/testing/index.js";
 
 test("a missing binary names the way out", async () => {
@@ -54,6 +55,16 @@ test("a cluster", { timeout: 120_000 }, async (t) => {
     await assert.rejects(aborted, { code: "CANCELLED", inDoubt: false });
     assert.ok(hanging.destroyed);
     assert.equal(await db.get("partial"), null);
+  });
+
+  await t.test("fails a download that is cancelled before it is read", async () => {
+    await db.put("small", "whole");
+    const controller = new AbortController();
+    const download = await db.download("small", { signal: controller.signal });
+    assert.ok(download);
+    controller.abort();
+    await setImmediate();
+    await assert.rejects(buffer(download.body), { code: "CANCELLED" });
   });
 
   await t.test("resumes a watch from its token", async () => {

@@ -65,7 +65,9 @@ export class Call {
     const giveUp = () => attempts.error(link.interruption(this.signal));
     for (let pass = 0; ; pass++) {
       for (const node of link.nodes()) {
-        if (link.interruption(this.signal) || this.left() < this.#minAttempt()) throw giveUp();
+        // A shorter attempt would only time out, and turn a definite error into doubt.
+        const reserve = attempts.inDoubt ? 0 : Math.min(this.timeout / 20, 100);
+        if (link.interruption(this.signal) || this.left() <= reserve) throw giveUp();
         try {
           return await attempt(node);
         } catch (error) {
@@ -129,10 +131,5 @@ export class Call {
     } catch (error) {
       throw error instanceof Failure ? error.beforeWrite() : error;
     }
-  }
-
-  /** A shorter attempt would only time out, and turn a definite error into doubt. */
-  #minAttempt(): number {
-    return Math.min(this.timeout / 20, 100);
   }
 }

@@ -1,6 +1,6 @@
 import type { IncomingMessage } from "node:http";
 import { fromJson, VERSION } from "../encoding.js";
-import { Failure, type Problem } from "./retry.js";
+import { Failure, isAmbiguous, Silence, type Problem } from "./retry.js";
 
 const SMALL_JSON_BYTES = 64 << 10;
 /** A buffered body has stalled if it delivers less than this per timeout. */
@@ -33,17 +33,21 @@ export class Response {
 
   /** Yields the body. Fails unless `minBytes` arrive in each `timeout` spent waiting. */
   async *chunks(timeout: number, minBytes = 1): AsyncGenerator<Buffer> {
-    const stall = () => this.message.destroy(new Error("it stalled"));
+    const stall = () => this.message.destroy(new Silence("the response stalled"));
     let [timer, received] = [setTimeout(stall, timeout), 0];
+    let missing = Number(this.header("content-length") ?? 0);
     try {
       for await (const chunk of this.message as AsyncIterable<Buffer>) {
         received += chunk.length;
+        missing -= chunk.length;
         if (received >= minBytes) clearTimeout(timer);
         yield chunk;
         if (received >= minBytes) [timer, received] = [setTimeout(stall, timeout), 0];
       }
+      // Destroying a request discards its buffered response, which then ends without an error.
+      if (missing > 0) throw new Error("the response is truncated");
     } catch (cause) {
-      throw this.lost(`the response is incomplete (${(cause as Error).message})`);
+      throw Failure.transport("lost", this.node.origin, cause as Error);
     } finally {
       clearTimeout(timer);
     }
@@ -63,12 +67,10 @@ export class Response {
 
   /** Reads a JSON object, which is Dunlin's if it has the field `expected`. */
   async json<T>(expected: keyof T, maxBytes?: number): Promise<T> {
-    const text = (await this.body(maxBytes)).toString();
-    const json = fromJson(text);
+    const json = fromJson((await this.body(maxBytes)).toString());
     if (json && expected in json) return json as T;
     // Through a proxy with HTTP/1.0, a truncated body looks complete.
-    const isTruncated = !json && (text.startsWith("{") || this.header("dunlin-clock"));
-    throw isTruncated ? this.lost("the response is truncated") : this.foreign();
+    throw json || this.status < 300 ? this.foreign() : this.lost("the response is truncated");
   }
 
   /** Reads the error of an unsuccessful response. */
@@ -76,7 +78,8 @@ export class Response {
     if (!this.header("content-type")?.startsWith("application/problem+json")) return this.foreign();
     const problem = await this.json<Problem>("code");
     const isDunlin = typeof problem.code === "string" && typeof problem.detail === "string";
-    return isDunlin ? Failure.problem(problem) : this.foreign();
+    const isUnclear = problem.in_doubt === undefined && isAmbiguous(this.status);
+    return isDunlin && !isUnclear ? Failure.problem(problem) : this.foreign();
   }
 
   foreign(): Failure {

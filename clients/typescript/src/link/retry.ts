@@ -31,6 +31,14 @@ const TRANSPORT = {
   lost: { next: "same", avoid: true, doubt: "set" },
 } satisfies Record<string, Row>;
 
+/** Ends a request whose node has made no progress in time. */
+export class Silence extends Error {}
+
+/** Returns whether a proxy may send this status after it has delivered the request. */
+export function isAmbiguous(status: number): boolean {
+  return (status >= 200 && status < 300) || status >= 500 || status === 408 || status === 499;
+}
+
 /** A failed attempt, with its row of the table. */
 export class Failure extends DunlinError {
   readonly #row: Row;
@@ -52,21 +60,20 @@ export class Failure extends DunlinError {
   static transport(kind: keyof typeof TRANSPORT, origin: string, cause: Error): Failure {
     const advice = kind === "tls" ? "the URL, `ca` and `cert`" : "the URL, and that the node is up";
     const reason = cause.message.trim() || "cannot connect";
-    return new Failure("CONNECT", `${origin}: ${reason}. Check ${advice}`, TRANSPORT[kind], {
-      cause,
-    });
+    const code = kind === "lost" && cause instanceof Silence ? "READ_TIMEOUT" : "CONNECT";
+    return new Failure(code, `${origin}: ${reason}. Check ${advice}`, TRANSPORT[kind], { cause });
   }
 
   static foreign(origin: string, status: number): Failure {
     const message = `${origin} sent a ${status} that is not Dunlin's. Check the URL and any proxy`;
-    const isLost = status >= 500 || status === 408 || status === 499;
-    return new Failure("CONNECT", message, isLost ? TRANSPORT.lost : { next: "fail" });
+    const code = status >= 500 ? "CONNECT" : "BAD_FRAME";
+    return new Failure(code, message, isAmbiguous(status) ? TRANSPORT.lost : { next: "fail" });
   }
 
   static problem({ status, code, detail, in_doubt, settled, retry }: Problem): Failure {
     if (code === "INVALID_ARGUMENT" && in_doubt === undefined) {
       const message = `this client needs Dunlin 0.1.2 or later: upgrade the node (${detail})`;
-      const row: Row = { next: "same", fromNode: true, hopeless: true };
+      const row: Row = { next: "same", fromNode: true, hopeless: true, avoid: true };
       return new Failure("VERSION_MISMATCH", message, row);
     }
     return new Failure(code, detail, {

@@ -4,7 +4,7 @@ import type { SecureContext } from "node:tls";
 import { formEncode, SMALL_VALUE_BYTES, type Query } from "../encoding.js";
 import { asDunlinError } from "../errors.js";
 import { Response } from "./response.js";
-import { Failure } from "./retry.js";
+import { Failure, Silence } from "./retry.js";
 import { onAbort } from "./waiting.js";
 
 export interface Request {
@@ -58,7 +58,7 @@ export class Transport {
     let [isConnected, isSent, isDone] = [false, false, false];
     const allow = (millis: number) => {
       clearTimeout(timer);
-      if (!isDone) timer = setTimeout(() => outgoing.destroy(new Error("timed out")), millis);
+      if (!isDone) timer = setTimeout(() => outgoing.destroy(new Silence("timed out")), millis);
     };
     const writeBody = async () => {
       isConnected = true;

@@ -75,7 +75,6 @@ final class Batch {
         return new Result.Failed(e);
       }
       for (Item item : pending) {
-        item.inDoubt |= item.op.isWrite() && last.isForeign() && last.inDoubt;
         Failure failure =
             item.failure == null || last.next == Failure.Next.FAIL ? last : item.failure;
         item.result = new Result.Failed(failure.toException(item.inDoubt));
@@ -90,18 +89,29 @@ final class Batch {
         pending.stream()
             .mapToLong(it -> it.op.isWrite() ? Response.SMALL_JSON_BYTES : MAX_READ_BYTES)
             .sum();
-    Json json;
     try {
-      json = call.json(request, limit);
+      pending = accept(call.json(request, limit));
     } catch (Failure failure) {
-      pending.forEach(it -> it.inDoubt |= it.op.isWrite() && failure.inDoubt);
+      boolean inDoubt = call.judge(failure).inDoubt;
+      pending.forEach(it -> it.inDoubt |= it.op.isWrite() && inDoubt);
       throw failure;
     }
+    if (pending.isEmpty()) {
+      return null;
+    }
+    // The call fails fast only if every item would.
+    Item worst =
+        Collections.max(pending, Comparator.comparing(it -> it.inDoubt || !it.failure.failFast));
+    worst.failure.inDoubt = worst.inDoubt;
+    throw worst.failure;
+  }
+
+  /** Records a response, and returns the items to send again. */
+  private List<Item> accept(Json json) throws Failure {
     List<Json> results = json.list("results");
     if (results.size() != pending.size()) {
       throw Failure.foreign("the wrong number of results");
     }
-    answered = true;
     if (json.has("clock")) {
       scope.transport().clock.observe(json.number("clock"));
     }
@@ -114,15 +124,8 @@ final class Batch {
         again.add(pending.get(i));
       }
     }
-    pending = again;
-    if (again.isEmpty()) {
-      return null;
-    }
-    // The call fails fast only if every item would.
-    Item worst =
-        Collections.max(again, Comparator.comparing(it -> it.inDoubt || !it.failure.failFast));
-    worst.failure.inDoubt = worst.inDoubt;
-    throw worst.failure;
+    answered = true;
+    return again;
   }
 
   private Request request(Call call) throws Failure {
@@ -158,10 +161,10 @@ final class Batch {
               : new Result.Read(Optional.of(Entry.parse(item.op.key, json)));
       return false;
     }
-    Failure failure = Failure.problem(json, write);
+    Failure failure = Failure.problem(json);
     scope.transport().clock.onError(scope.keyspace(), failure.code);
     item.failure = failure;
-    item.inDoubt = failure.leavesDoubt(item.inDoubt);
+    item.inDoubt = write && failure.leavesDoubt(item.inDoubt);
     boolean tooLargeForBatch = !write && failure.code.equals("INVALID_ARGUMENT");
     if (!write && failure.code.equals("NOT_FOUND")) {
       item.result = new Result.Read(Optional.empty());

@@ -16,7 +16,7 @@ final class Call {
   private int node;
   private String writeId;
   private long generatedAt;
-  private boolean writeAccepted;
+  private Request latest;
 
   Call(Scope scope) {
     this.scope = scope;
@@ -43,22 +43,16 @@ final class Call {
     int passes = 0;
     while (true) {
       long start = Time.now();
-      writeAccepted = false;
       try {
         return attempt.run(this);
       } catch (Failure failure) {
-        // A proxy may have mangled the response to an applied write.
-        failure.inDoubt |= writeAccepted && failure.isForeign();
-        transport.clock.onError(scope.keyspace(), failure.code);
-        blame(failure);
+        judge(failure);
         Retry.Step step = retry.after(failure, Time.now() - start);
         long backoff = step == Retry.Step.BACK_OFF ? Time.backoff(passes++) : 0;
-        // An attempt without time to finish would only turn a refusal into doubt.
-        long spare = remaining() - Math.min(GRACE_MILLIS, scope.timeoutMillis() / 10);
-        if (step == Retry.Step.FAIL || spare <= 0) {
+        Time.sleep(Math.min(backoff, remaining()));
+        if (step == Retry.Step.FAIL || !retry.hasTime(remaining())) {
           throw retry.error();
         }
-        Time.sleep(Math.min(backoff, spare));
         if (failure.next == Failure.Next.NEW_ID) {
           writeId = null;
         } else {
@@ -68,7 +62,7 @@ final class Call {
     }
   }
 
-  long remaining() {
+  private long remaining() {
     return deadline - Time.now();
   }
 
@@ -77,11 +71,14 @@ final class Call {
     return retry.reported();
   }
 
-  /** Moves later calls to the next node if this one is at fault. */
-  void blame(Failure failure) {
+  /** Limits doubt to a write that was sent, and spares later calls a failed node or estimate. */
+  Failure judge(Failure failure) {
+    failure.inDoubt &= latest.write && latest.sent;
+    transport.clock.onError(scope.keyspace(), failure.code);
     if (failure.unhealthy) {
       transport.avoid(node);
     }
+    return failure;
   }
 
   /** Returns a successful response, which the caller must close. */
@@ -100,6 +97,7 @@ final class Call {
   }
 
   private Response exchange(Request request, Session session) throws Failure {
+    latest = request;
     // A stream has only one attempt, which therefore gets all the time.
     long share = request.source == null ? retry.attemptMillis() : Retry.MAX_ATTEMPT_MILLIS;
     long left = Math.max(1, remaining() - request.holdMillis);
@@ -108,7 +106,6 @@ final class Call {
     request.param("timeout", timeout + "ms");
     Response response =
         transport.send(transport.nodes.get(node), request, timeout + grace + request.holdMillis);
-    writeAccepted = request.write && response.status / 100 == 2;
     try {
       if (response.has("dunlin-clock")) {
         transport.clock.observe(response.number("dunlin-clock"));

@@ -56,29 +56,27 @@ final class Claim {
 
   private void request(long waitMillis, long deadline) {
     long until = Math.max(Time.now(), Math.min(deadline, Time.now() + waitMillis));
-    token =
-        scope
-            .withTimeout(scope.timeoutMillis() + until - Time.now())
-            .call(
-                call -> {
-                  sentAt = Time.now();
-                  long wait = Math.max(0, until - sentAt);
-                  Request request =
-                      post(
-                          "acquire",
-                          Map.of(
-                              "holder", holder, "lease", leaseMillis + "ms", "wait", wait + "ms"));
-                  request.holdMillis = wait;
-                  try {
-                    return call.json(request, Response.SMALL_JSON_BYTES).text("token");
-                  } catch (Failure failure) {
-                    if (failure.code.equals("PRECONDITION_FAILED")) {
-                      return null;
-                    }
-                    mayBeGranted = true;
-                    throw failure;
-                  }
-                });
+    Scope waiting = scope.withTimeout(scope.timeoutMillis() + until - Time.now());
+    token = waiting.call(call -> ask(call, until));
+  }
+
+  /** Returns the token, or null if the lock is taken. */
+  private String ask(Call call, long until) throws Failure {
+    sentAt = Time.now();
+    long wait = Math.max(0, until - sentAt);
+    Request request =
+        post("acquire", Map.of("holder", holder, "lease", leaseMillis + "ms", "wait", wait + "ms"));
+    request.holdMillis = wait;
+    try {
+      Json grant = call.json(request, Response.SMALL_JSON_BYTES);
+      return Json.checkVersion(grant.text("token"));
+    } catch (Failure failure) {
+      if (failure.code.equals("PRECONDITION_FAILED")) {
+        return null;
+      }
+      mayBeGranted = true;
+      throw failure;
+    }
   }
 
   /** Returns false if the lock is lost. */

@@ -21,7 +21,7 @@ public final class Download extends InputStream {
     this.call = call;
     this.response = response;
     this.head = head;
-    length = response.has("content-length") ? response.number("content-length") : -1;
+    length = response.length();
     scope.transport().register(this, this::close);
   }
 
@@ -60,7 +60,7 @@ public final class Download extends InputStream {
     try {
       return response.read(scope.timeoutMillis());
     } catch (Failure failure) {
-      call.blame(failure);
+      call.judge(failure);
       throw new IOException(failure.getMessage(), failure.toException(false));
     }
   }

@@ -110,9 +110,10 @@ public final class Dunlin extends Keyspace implements AutoCloseable {
 
     private static String checkUrl(String text) {
       String url = text.strip().replaceAll("/+$", "");
-      String reason = "it needs http or https, a valid port, and no user or query";
+      String reason = "it needs http or https, a valid port, and no user, query or /v1/ route";
       try {
         if (url.matches("(?i)https?://[^/@?#][^@?#]*")
+            && !url.matches(".*/v1/(kv|watch|replicas)(/.*)?")
             && new URI(url).parseServerAuthority().getPort() <= 65_535) {
           return url;
         }

@@ -28,7 +28,7 @@ record Event(String name, String id, Json data) {
       }
     }
     if (name.equals("failure")) {
-      throw Failure.problem(Json.parse(data), false);
+      throw Failure.problem(Json.parse(data));
     }
     return new Event(name, id, Json.parse(data));
   }

@@ -1,6 +1,5 @@
 package dunlin;
 
-import java.io.IOException;
 import java.net.ConnectException;
 import java.net.http.HttpConnectTimeoutException;
 import java.net.http.HttpTimeoutException;
@@ -12,6 +11,10 @@ import javax.net.ssl.SSLHandshakeException;
 final class Failure extends Exception {
   private static final long serialVersionUID = 1;
 
+  /** The JDK then resends writes, so a failed connection may follow a lost response. */
+  private static final boolean JDK_RESENDS =
+      System.getProperty("jdk.httpclient.enableAllMethodRetry") != null;
+
   /** What follows an attempt. */
   enum Next {
     SAME_ID,
@@ -21,6 +24,8 @@ final class Failure extends Exception {
 
   final String code;
   final Next next;
+
+  /** The request may have taken effect. {@link Call#judge} clears this unless it sent a write. */
   boolean inDoubt;
 
   /** No attempt with this id has taken effect, or ever will. */
@@ -40,8 +45,8 @@ final class Failure extends Exception {
     this.next = next;
   }
 
-  /** Classifies a missing or incomplete response. {@code write} says whether one may have left. */
-  static Failure network(String node, Throwable error, boolean write) {
+  /** Classifies a missing or incomplete response. */
+  static Failure network(String node, Throwable error) {
     boolean unsent = false;
     boolean rejected = false;
     for (Throwable cause = error; cause != null; cause = cause.getCause()) {
@@ -64,27 +69,35 @@ final class Failure extends Exception {
             : "check the URL, and that the node is running";
     String detail = "no complete response from " + node + " (" + error + "): " + advice;
     var failure = new Failure(code, detail, Next.SAME_ID, error);
-    failure.inDoubt = write && !unsent && !rejected;
+    failure.inDoubt = JDK_RESENDS || !unsent && !rejected;
     failure.unhealthy = true;
     failure.responded = rejected;
     failure.failFast = rejected;
     return failure;
   }
 
-  /** Classifies an error status that is not Dunlin's. */
-  static Failure status(String node, int status, boolean write) {
-    return status >= 500 || status == 408 || status == 499
-        ? network(node, new IOException("status " + status + " from a proxy"), write)
-        : foreign("status " + status);
+  /** Returns whether a proxy may send this status after it has delivered the request. */
+  static boolean isAmbiguous(int status) {
+    return status / 100 == 2 || status >= 500 || status == 408 || status == 499;
   }
 
+  /** Classifies a successful response that is not Dunlin's. */
   static Failure foreign(String what) {
+    return foreign(200, what);
+  }
+
+  static Failure foreign(int status, String what) {
     String detail = "the response has " + what + ", and is not Dunlin's: check the URL and proxy";
-    return new Failure("BAD_FRAME", detail, Next.FAIL, null);
+    String code = status >= 500 ? "CONNECT" : "BAD_FRAME";
+    boolean ambiguous = isAmbiguous(status);
+    var failure = new Failure(code, detail, ambiguous ? Next.SAME_ID : Next.FAIL, null);
+    failure.inDoubt = ambiguous;
+    failure.unhealthy = ambiguous;
+    return failure;
   }
 
   /** Classifies a node's error. */
-  static Failure problem(Json json, boolean write) throws Failure {
+  static Failure problem(Json json) throws Failure {
     String code = json.text("code");
     boolean old = code.equals("INVALID_ARGUMENT") && !json.has("in_doubt");
     Next next =
@@ -96,10 +109,10 @@ final class Failure extends Exception {
     var failure =
         old
             ? new Failure(
-                code, "the node is too old: upgrade it to 0.1.2 or later", Next.SAME_ID, null)
+                "VERSION_MISMATCH", "upgrade the node to 0.1.2 or later", Next.SAME_ID, null)
             : new Failure(code, json.text("detail"), next, null);
-    failure.inDoubt = write && json.flag("in_doubt");
-    failure.settled = write && json.flag("settled");
+    failure.inDoubt = json.flag("in_doubt");
+    failure.settled = json.flag("settled");
     failure.responded = true;
     failure.unhealthy = old || json.number("status") >= 500;
     failure.failFast = old || code.equals("UNAVAILABLE");
@@ -107,15 +120,11 @@ final class Failure extends Exception {
   }
 
   /** Reports an interrupt, and restores the thread's interrupt status. */
-  static Failure cancelled(boolean inDoubt) {
+  static Failure cancelled() {
     Thread.currentThread().interrupt();
     var failure = new Failure("CANCELLED", "the thread was interrupted", Next.FAIL, null);
-    failure.inDoubt = inDoubt;
+    failure.inDoubt = true;
     return failure;
-  }
-
-  boolean isForeign() {
-    return code.equals("BAD_FRAME");
   }
 
   /** Returns whether a write is in doubt after this attempt. */

@@ -11,9 +11,12 @@ import com.google.gson.JsonPrimitive;
 import java.util.ArrayList;
 import java.util.Base64;
 import java.util.List;
+import java.util.regex.Pattern;
 
 /** An object in a response. A field of the wrong shape means that the server is not Dunlin. */
 record Json(JsonObject fields) {
+  private static final Pattern VERSION = Pattern.compile("[0-9A-Z]{26}");
+
   static Json parse(String text) throws Failure {
     try {
       return of(JsonParser.parseString(text));
@@ -59,6 +62,13 @@ record Json(JsonObject fields) {
     } catch (NumberFormatException e) {
       throw Failure.foreign("an invalid " + name);
     }
+  }
+
+  static String checkVersion(String text) throws Failure {
+    if (!VERSION.matcher(text).matches()) {
+      throw Failure.foreign("an invalid version");
+    }
+    return text;
   }
 
   Bytes bytes(String name) throws Failure {

@@ -57,7 +57,7 @@ public sealed class Keyspace permits Dunlin {
     return get(Bytes.of(key));
   }
 
-  /** Stores a value, and returns its version. */
+  /** Stores a value, and returns its version. Above 16 MiB, it is sent only once. */
   public String put(Bytes key, Bytes value, Option... options) {
     return Writes.write(scope, Op.put(key, value, options)).version();
   }

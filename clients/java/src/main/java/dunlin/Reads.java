@@ -13,15 +13,12 @@ final class Reads {
         call -> {
           try (Response response = call.send(new Request("GET", scope.path("kv", key)))) {
             Entry head = head(scope, call, key, response);
-            long length =
-                response.has("content-length")
-                    ? response.number("content-length")
-                    : Response.MAX_ARRAY_BYTES;
+            long length = response.length();
             if (length > Response.MAX_ARRAY_BYTES) {
               throw new DunlinException(
                   "VALUE_TOO_LARGE", "the value does not fit an array: use download", null);
             }
-            var value = new Bytes(response.bytes(length));
+            var value = new Bytes(response.bytes(length < 0 ? Long.MAX_VALUE : length));
             return new Entry(key, value, head.version(), head.attributes(), head.expiresAt());
           }
         });

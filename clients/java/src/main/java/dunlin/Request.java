@@ -26,6 +26,9 @@ final class Request {
   /** Whether a lost response leaves the call in doubt. */
   boolean write;
 
+  /** Whether the latest attempt may have sent the whole body. */
+  boolean sent;
+
   /** Whether the response's body may outlast the timeout. */
   boolean streamed;
 

@@ -18,13 +18,11 @@ import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.CompletionStage;
 import java.util.concurrent.Flow;
 import java.util.concurrent.LinkedBlockingQueue;
-import java.util.regex.Pattern;
 
 /** A response whose body is read on demand. Unlike with the JDK's streams, reads time out. */
 final class Response implements BodySubscriber<Response>, AutoCloseable {
   static final int MAX_ARRAY_BYTES = Integer.MAX_VALUE - 8;
   static final int SMALL_JSON_BYTES = 64 << 10;
-  private static final Pattern VERSION = Pattern.compile("[0-9A-Z]{26}");
 
   /** A transfer that moves less than this within its timeout has stalled. */
   private static final int PROGRESS_BYTES = 4096;
@@ -35,7 +33,6 @@ final class Response implements BodySubscriber<Response>, AutoCloseable {
   final int status;
   final HttpHeaders headers;
   private final String node;
-  private final boolean write;
   private final long stallMillis;
   private final BlockingQueue<Signal> signals = new LinkedBlockingQueue<>();
   private final CompletableFuture<Flow.Subscription> subscription = new CompletableFuture<>();
@@ -44,11 +41,10 @@ final class Response implements BodySubscriber<Response>, AutoCloseable {
   private ByteBuffer current = ByteBuffer.allocate(0);
   private Signal end;
 
-  Response(ResponseInfo head, String node, boolean write, long stallMillis) {
+  Response(ResponseInfo head, String node, long stallMillis) {
     status = head.statusCode();
     headers = head.headers();
     this.node = node;
-    this.write = write;
     this.stallMillis = stallMillis;
   }
 
@@ -66,11 +62,14 @@ final class Response implements BodySubscriber<Response>, AutoCloseable {
 
   String version() throws Failure {
     // Any web server sends ETags, and a proxy may weaken them.
-    String version = header("etag").replace("W/", "").replace("\"", "");
-    if (!VERSION.matcher(version).matches()) {
-      throw Failure.foreign("an ETag that is no version");
-    }
-    return version;
+    return Json.checkVersion(header("etag").replace("W/", "").replace("\"", ""));
+  }
+
+  /** Returns a value's length, or -1 if it is chunked. With neither, truncation would not show. */
+  long length() throws Failure {
+    return headers.allValues("transfer-encoding").contains("chunked")
+        ? -1
+        : number("content-length");
   }
 
   /** Returns a buffer with unread bytes, or null at the end. */
@@ -83,7 +82,7 @@ final class Response implements BodySubscriber<Response>, AutoCloseable {
       } else if (end.error == null) {
         return null;
       } else {
-        throw Failure.network(node, end.error, write);
+        throw Failure.network(node, end.error);
       }
     }
     return current;
@@ -103,7 +102,7 @@ final class Response implements BodySubscriber<Response>, AutoCloseable {
         }
       }
     } catch (InterruptedException e) {
-      throw Failure.cancelled(write);
+      throw Failure.cancelled();
     }
   }
 
@@ -138,7 +137,7 @@ final class Response implements BodySubscriber<Response>, AutoCloseable {
       return Json.parse(new String(body, UTF_8));
     } catch (Failure e) {
       // Behind an HTTP/1.0 proxy, a truncated body looks complete.
-      throw Failure.network(node, new IOException("incomplete JSON"), write);
+      throw Failure.network(node, new IOException("incomplete JSON"));
     }
   }
 
@@ -148,14 +147,19 @@ final class Response implements BodySubscriber<Response>, AutoCloseable {
 
   /** Reads the body of an error status. */
   Failure failure() {
-    if (!isProblem(headers)) {
-      return Failure.status(node, status, write);
-    }
     try {
-      return Failure.problem(json(SMALL_JSON_BYTES), write);
+      if (isProblem(headers)) {
+        Json json = json(SMALL_JSON_BYTES);
+        if (json.has("in_doubt") || !Failure.isAmbiguous(status)) {
+          return Failure.problem(json);
+        }
+      }
     } catch (Failure e) {
-      return e.isForeign() ? Failure.status(node, status, write) : e;
+      if (!e.code.equals("BAD_FRAME")) {
+        return e;
+      }
     }
+    return Failure.foreign(status, "status " + status + " from " + node);
   }
 
   @Override

@@ -12,7 +12,7 @@ public sealed interface Result {
   record Written(String version, OptionalLong number) implements Result {
     static Written parse(Json json) throws Failure {
       return new Written(
-          json.text("version"),
+          Json.checkVersion(json.text("version")),
           json.has("number") ? OptionalLong.of(json.number("number")) : OptionalLong.empty());
     }
   }

@@ -12,6 +12,7 @@ final class Retry {
   }
 
   private final int nodes;
+  private final long reserveMillis;
   private long attemptMillis;
   private int attempts;
   private int responses;
@@ -21,6 +22,7 @@ final class Retry {
 
   Retry(int nodes, long timeoutMillis) {
     this.nodes = nodes;
+    reserveMillis = Math.min(timeoutMillis / 20, 100);
     attemptMillis = Math.max(1, Math.min(timeoutMillis / 5, 2000));
   }
 
@@ -49,6 +51,11 @@ final class Retry {
     responses = 0;
     refusals = 0;
     return allRefused && !inDoubt ? Step.FAIL : Step.BACK_OFF;
+  }
+
+  /** A retry without time to finish would only turn a definite error into doubt. */
+  boolean hasTime(long remainingMillis) {
+    return remainingMillis > (inDoubt ? 0 : reserveMillis);
   }
 
   Failure reported() {

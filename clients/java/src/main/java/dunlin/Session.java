@@ -37,7 +37,7 @@ public final class Session {
         throw new DunlinException("READ_TIMEOUT", detail, null);
       }
     } catch (InterruptedException e) {
-      throw Failure.cancelled(false).toException(false);
+      throw Failure.cancelled().toException(false);
     }
   }
 

@@ -47,12 +47,13 @@ final class Transport {
 
   /** Sends one request, and returns once the response's headers have arrived. */
   Response send(String node, Request request, long waitMillis) throws Failure {
+    request.sent = false;
     HttpClient client = http;
     if (client == null) {
-      throw new Failure("LOCAL", "the client is closed: create a new one", Failure.Next.FAIL, null);
+      throw new Failure("CANCELLED", "the client is closed", Failure.Next.FAIL, null);
     }
     if (Thread.currentThread().isInterrupted()) {
-      throw Failure.cancelled(false);
+      throw Failure.cancelled();
     }
     boolean large = request.source != null || request.body.length > Request.SMALL_BYTES;
     Upload upload = large ? new Upload(request) : null;
@@ -68,8 +69,9 @@ final class Transport {
           if (large) {
             upload.onResponse(head);
           }
-          return new Response(head, node, request.write && (!large || upload.isSent()), waitMillis);
+          return new Response(head, node, waitMillis);
         };
+    request.sent = !large;
     try {
       // sendAsync costs a thread switch, but a request's own timeout ignores progress.
       return large || request.streamed
@@ -80,9 +82,9 @@ final class Transport {
         upload.checkRefusal();
       }
       // The JDK reports a malformed Content-Length as an illegal argument.
-      throw Failure.network(node, e, request.write && (!large || upload.isSent()));
+      throw Failure.network(node, e);
     } catch (InterruptedException e) {
-      throw Failure.cancelled(request.write && (!large || upload.isSent()));
+      throw Failure.cancelled();
     }
   }
 

@@ -6,7 +6,7 @@ import java.util.Optional;
 import java.util.Set;
 import java.util.function.Function;
 
-/** A compare-and-set loop. */
+/** A compare-and-set loop. Each request gets a whole timeout, so contention never ends in doubt. */
 final class Update {
   private final Scope scope;
   private final Bytes key;
@@ -22,7 +22,7 @@ final class Update {
 
   Optional<Bytes> run(Function<Optional<Bytes>, Bytes> change) {
     for (int round = 0; ; round++) {
-      Optional<Entry> old = Reads.get(rest(), key);
+      Optional<Entry> old = Reads.get(scope, key);
       Bytes value = change.apply(old.map(Entry::value));
       if (value == null && old.isEmpty()) {
         return Optional.empty();
@@ -31,19 +31,14 @@ final class Update {
           value == null
               ? Op.delete(key, Option.ifVersion(old.get().version()))
               : put(old.orElse(null), value);
-      if (Time.now() >= deadline) {
-        throw new DunlinException(
-            "READ_TIMEOUT", "the update timed out before it wrote: raise the timeout", null);
-      }
       try {
-        Writes.write(rest(), op);
+        Writes.write(scope, op);
         return Optional.ofNullable(value);
       } catch (DunlinException e) {
-        long backoff = Time.backoff(Math.min(round, 4));
-        if (!e.conditionFailed() || deadline - Time.now() - backoff < scope.timeoutMillis() / 10) {
+        if (!e.conditionFailed() || Time.now() >= deadline) {
           throw e;
         }
-        Time.sleep(backoff);
+        Time.sleep(Time.backoff(Math.min(round, 4)));
       }
     }
   }
@@ -63,12 +58,8 @@ final class Update {
       all.add(new Option("attributes", options.text("attributes", "")));
     } else if (old != null && !old.attributes().isEmpty()) {
       // If these belong to a later version, the condition fails.
-      Reads.attributes(rest(), key).ifPresent(it -> all.add(new Option("attributes", it.encode())));
+      Reads.attributes(scope, key).ifPresent(it -> all.add(new Option("attributes", it.encode())));
     }
     return Op.put(key, value, all.toArray(Option[]::new));
-  }
-
-  private Scope rest() {
-    return scope.withTimeout(deadline - Time.now());
   }
 }

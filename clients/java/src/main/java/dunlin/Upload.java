@@ -9,50 +9,23 @@ import java.net.http.HttpRequest.BodyPublisher;
 import java.net.http.HttpResponse.ResponseInfo;
 import java.nio.ByteBuffer;
 import java.util.Arrays;
-import java.util.Map;
 import java.util.concurrent.Flow;
 import java.util.concurrent.TimeoutException;
 
 /** A request body that the calling thread feeds, so that it notices stalls and interrupts. */
 final class Upload implements BodyPublisher, Flow.Subscription {
   private static final int CHUNK_BYTES = 64 << 10;
-  private static final Map<Integer, String> REFUSALS =
-      Map.of(
-          400,
-          "INVALID_ARGUMENT",
-          401,
-          "UNAUTHENTICATED",
-          403,
-          "FORBIDDEN",
-          404,
-          "UNKNOWN_KEYSPACE",
-          409,
-          "KEYSPACE_FULL",
-          412,
-          "PRECONDITION_FAILED",
-          413,
-          "VALUE_TOO_LARGE",
-          507,
-          "DISK_FULL");
 
+  private final Request request;
   private final ByteArrayInputStream start;
-  private final InputStream rest;
-  private final long length;
   private volatile Flow.Subscriber<? super ByteBuffer> subscriber;
   private long demand;
   private boolean cancelled;
-  private volatile boolean sent;
   private volatile int problemStatus;
 
   Upload(Request request) {
     start = new ByteArrayInputStream(request.body);
-    rest = request.source;
-    length = request.source == null ? request.body.length : -1;
-  }
-
-  /** Returns whether the node may have received the whole body. */
-  boolean isSent() {
-    return sent;
+    this.request = request;
   }
 
   void onResponse(ResponseInfo head) {
@@ -61,25 +34,33 @@ final class Upload implements BodyPublisher, Flow.Subscription {
 
   /** Reports a refusal by its status, since the JDK drops the body if a node ends an upload. */
   void checkRefusal() throws Failure {
-    String code = REFUSALS.get(problemStatus);
-    if (code != null && !sent) {
-      throw new Failure(
-          code,
-          "the node refused the upload with status " + problemStatus,
-          Failure.Next.FAIL,
-          null);
+    String code =
+        switch (problemStatus) {
+          case 400 -> "INVALID_ARGUMENT";
+          case 401 -> "UNAUTHENTICATED";
+          case 403 -> "FORBIDDEN";
+          case 404 -> "UNKNOWN_KEYSPACE";
+          case 409 -> "KEYSPACE_FULL";
+          case 412 -> "PRECONDITION_FAILED";
+          case 413 -> "VALUE_TOO_LARGE";
+          case 507 -> "DISK_FULL";
+          default -> null;
+        };
+    if (code != null && !request.sent) {
+      String detail = "the node refused the upload with status " + problemStatus;
+      throw new Failure(code, detail, Failure.Next.FAIL, null);
     }
   }
 
   void feed(long stallMillis) throws Failure, InterruptedException, TimeoutException {
-    while (!sent && awaitDemand(stallMillis)) {
-      byte[] chunk = read(start.available() > 0 ? start : rest, CHUNK_BYTES);
-      sent = rest == null ? start.available() == 0 : chunk.length == 0;
+    while (!request.sent && awaitDemand(stallMillis)) {
+      byte[] chunk = read(start.available() > 0 ? start : request.source, CHUNK_BYTES);
+      request.sent = request.source == null ? start.available() == 0 : chunk.length == 0;
       if (chunk.length > 0) {
         subscriber.onNext(ByteBuffer.wrap(chunk));
       }
     }
-    if (sent) {
+    if (request.sent) {
       subscriber.onComplete();
     }
   }
@@ -91,7 +72,7 @@ final class Upload implements BodyPublisher, Flow.Subscription {
       return count == limit ? chunk : Arrays.copyOf(chunk, count);
     } catch (IOException e) {
       throw Thread.currentThread().isInterrupted()
-          ? Failure.cancelled(false)
+          ? Failure.cancelled()
           : new Failure("LOCAL", "cannot read the value to upload: " + e, Failure.Next.FAIL, e);
     }
   }
@@ -114,7 +95,7 @@ final class Upload implements BodyPublisher, Flow.Subscription {
 
   @Override
   public long contentLength() {
-    return length;
+    return request.source == null ? request.body.length : -1;
   }
 
   @Override

@@ -15,7 +15,7 @@ import java.util.stream.Stream;
  */
 public final class Watch implements AutoCloseable {
   private static final int READ_AHEAD = 4;
-  private static final int FETCH_ROUNDS = 7;
+  private static final long ASK_ALL_MILLIS = 2000;
 
   private final Scope scope;
   private final Thread reader = new Thread(this::follow, "dunlin-watch");
@@ -50,7 +50,7 @@ public final class Watch implements AutoCloseable {
     try {
       change = changes.poll(Time.millis("the wait", wait), MILLISECONDS);
     } catch (InterruptedException e) {
-      throw Failure.cancelled(false).toException(false);
+      throw Failure.cancelled().toException(false);
     }
     if (change == null) {
       return Optional.empty();
@@ -107,8 +107,8 @@ public final class Watch implements AutoCloseable {
           deliver(Event.read(response));
         } catch (Failure failure) {
           response.close();
-          call.blame(failure);
-          reconnect(failure);
+          failure.unhealthy = !closed;
+          reconnect(call.judge(failure));
         }
       }
     } catch (RuntimeException e) {
@@ -149,7 +149,7 @@ public final class Watch implements AutoCloseable {
       try {
         capacity.acquire();
       } catch (InterruptedException e) {
-        throw Failure.cancelled(false);
+        throw Failure.cancelled();
       }
       changes.add(Optional.of(change));
     }
@@ -165,18 +165,21 @@ public final class Watch implements AutoCloseable {
       return Optional.of(listed);
     }
     try {
-      // An event comes from one replica, so it can be ahead of a quorum.
-      for (int round = 0; ; round++) {
-        var found = Reads.get(scope.withLevel(Level.QUORUM.name()), listed.key());
-        if (round == FETCH_ROUNDS
-            || found.map(Entry::version).orElse("").compareTo(listed.version()) >= 0) {
-          return found;
-        }
-        Time.sleep(Time.backoff(round));
-      }
+      // An event comes from one replica, which may be ahead of those of a read.
+      return Reads.get(scope, listed.key())
+          .filter(it -> it.version().compareTo(listed.version()) >= 0)
+          .or(() -> newest(listed.key()));
     } catch (DunlinException e) {
       // Resuming repeats the event, or fails if access is gone.
       throw new Failure(e.code(), e.getMessage(), Failure.Next.SAME_ID, e);
+    }
+  }
+
+  private Optional<Entry> newest(Bytes key) {
+    try {
+      return Reads.get(scope.withLevel(Level.ALL.name()).withTimeout(ASK_ALL_MILLIS), key);
+    } catch (DunlinException e) {
+      return Reads.get(scope.withLevel(Level.QUORUM.name()), key);
     }
   }
 }

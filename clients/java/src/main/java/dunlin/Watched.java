@@ -45,6 +45,6 @@ public final class Watched {
     if (token != null) {
       request.headers.put("Last-Event-ID", token);
     }
-    return request.param("initial", initial).param("heartbeat", "1s");
+    return request.param("initial", initial).param("heartbeat", "1s").param("require_quorum", true);
   }
 }

@@ -5,13 +5,18 @@ import java.util.OptionalLong;
 
 /** Writes of one key. */
 final class Writes {
+  /** A longer transfer might outlast its id. */
+  private static final int MAX_RETRIED_BYTES = 16 << 20;
+
   private Writes() {}
 
   static Result.Written write(Scope scope, Op op) {
     if (op.name.equals("put") && !op.options.has("if_value_base64")) {
-      Request request = put(scope, "PUT", op);
-      return new Result.Written(
-          scope.call(call -> store(call, call.identify(request))), OptionalLong.empty());
+      String version =
+          op.value.length() > MAX_RETRIED_BYTES
+              ? sendOnce(scope, op, InputStream.nullInputStream())
+              : scope.call(call -> store(call, call.identify(put(scope, "PUT", op))));
+      return new Result.Written(version, OptionalLong.empty());
     }
     Request request = Request.post(scope.path("kv") + ":" + op.name, op.toJson());
     request.write = true;
@@ -27,10 +32,13 @@ final class Writes {
       throw failure.toException(false);
     }
     Op op = Op.put(key, new Bytes(start), options);
-    if (start.length <= Request.SMALL_BYTES) {
-      return write(scope, op).version();
-    }
-    // Proxies do not resend a POST.
+    return start.length <= Request.SMALL_BYTES
+        ? write(scope, op).version()
+        : sendOnce(scope, op, source);
+  }
+
+  /** Stores the op's value followed by the source, without an id. Proxies do not resend a POST. */
+  private static String sendOnce(Scope scope, Op op, InputStream source) {
     Request request = put(scope, "POST", op);
     request.source = source;
     return scope.call(
@@ -39,8 +47,7 @@ final class Writes {
           try {
             return store(call, request);
           } catch (Failure failure) {
-            call.blame(failure);
-            throw failure.toException(failure.inDoubt);
+            throw failure.toException(call.judge(failure).inDoubt);
           }
         });
   }

@@ -79,7 +79,7 @@ class ClusterTest {
     Watch watch = own.watch(Watched.key(Bytes.of("quiet")));
     own.close();
     assertTrue(watch.next().isEmpty());
-    assertCode("LOCAL", () -> own.get("quiet"));
+    assertCode("CANCELLED", () -> own.get("quiet"));
   }
 
   @Test
@@ -114,6 +114,8 @@ class ClusterTest {
     assertCode("INVALID_ARGUMENT", () -> db.put("a", "b", Option.max(1)));
     assertCode("INVALID_ARGUMENT", () -> Option.ifVersion("a\r\nb: c"));
     assertCode("INVALID_CONFIG", () -> Dunlin.builder().urls(List.of("node:7480")).build());
+    var route = List.of("http://node.invalid/v1/kv/default");
+    assertCode("INVALID_CONFIG", () -> Dunlin.builder().urls(route).build());
     assertThrows(IOException.class, () -> Cluster.start("--nodes", "0"));
   }
 }

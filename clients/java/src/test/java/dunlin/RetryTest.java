@@ -1,6 +1,8 @@
 package dunlin;
 
 import static org.junit.jupiter.api.Assertions.assertEquals;
+import static org.junit.jupiter.api.Assertions.assertFalse;
+import static org.junit.jupiter.api.Assertions.assertTrue;
 
 import dunlin.Retry.Step;
 import java.io.IOException;
@@ -8,12 +10,12 @@ import java.net.ConnectException;
 import org.junit.jupiter.api.Test;
 
 class RetryTest {
-  private final Failure unsent = Failure.network("node", new ConnectException(), true);
-  private final Failure lost = Failure.network("node", new IOException(), true);
+  private final Failure unsent = Failure.network("node", new ConnectException());
+  private final Failure lost = Failure.network("node", new IOException());
 
   private static Failure problem(String code, String fields) throws Failure {
     return Failure.problem(
-        Json.parse("{status: 503, detail: why, code: " + code + ", " + fields + "}"), true);
+        Json.parse("{status: 503, detail: why, code: " + code + ", " + fields + "}"));
   }
 
   private static void check(Step expected, String code, Failure... failures) {
@@ -38,7 +40,7 @@ class RetryTest {
   void failsFastOnlyIfAllResponsesRefuse() throws Failure {
     Failure unavailable = problem("UNAVAILABLE", "retry: same");
     check(Step.FAIL, "UNAVAILABLE", unavailable, unsent);
-    check(Step.FAIL, "INVALID_ARGUMENT", problem("INVALID_ARGUMENT", "old: true"), unsent);
+    check(Step.FAIL, "VERSION_MISMATCH", problem("INVALID_ARGUMENT", "old: true"), unsent);
     check(Step.BACK_OFF, "CONNECT", unsent, unsent);
     check(Step.BACK_OFF, "OUTCOME_UNKNOWN", lost, unavailable);
     check(Step.BACK_OFF, "OVERLOADED", unavailable, problem("OVERLOADED", "retry: same"));
@@ -46,9 +48,19 @@ class RetryTest {
 
   @Test
   void judgesProxiesByStatus() {
-    check(Step.CONTINUE, "OUTCOME_UNKNOWN", Failure.status("proxy", 499, true));
-    check(Step.CONTINUE, "CONNECT", Failure.status("proxy", 502, false));
-    check(Step.FAIL, "BAD_FRAME", Failure.status("proxy", 302, true));
+    check(Step.CONTINUE, "OUTCOME_UNKNOWN", Failure.foreign(499, "a page"));
+    check(Step.CONTINUE, "OUTCOME_UNKNOWN", Failure.foreign(200, "a page"));
+    check(Step.FAIL, "BAD_FRAME", Failure.foreign(302, "a page"));
+  }
+
+  @Test
+  void usesItsLastMomentsOnlyInDoubt() {
+    var retry = new Retry(3, 10_000);
+    assertTrue(retry.hasTime(101));
+    assertFalse(retry.hasTime(99));
+    retry.after(lost, 0);
+    assertTrue(retry.hasTime(1));
+    assertTrue(new Retry(3, 1000).hasTime(51));
   }
 
   @Test
