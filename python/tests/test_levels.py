@@ -186,7 +186,6 @@ def test_a_delayed_hello_does_not_backdate_writes(db: Client, flaky: Client, net
     assert db.get_many(list("abcde")) == [b"second"] * 5
 
 
-@pytest.mark.xfail(raises=dunlin.OutcomeUnknown, reason="`hello` ignores the session's versions")
 def test_a_resumed_session_writes_after_a_fast_clock(cluster: Cluster, db: Client) -> None:
     ahead, behind = (Client(url, keyspace=db.keyspace) for url in cluster.urls[:2])
     with ahead, behind:

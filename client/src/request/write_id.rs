@@ -59,6 +59,17 @@ impl WriteId {
         seen.wall().0 * 1_000 + ((seen.hlc() & 0xffff) / STEPS).min(999)
     }
 
+    /// Returns how long it takes until new ids exceed the versions of the client's session. A token
+    /// may come from anywhere, so it must not raise the floor.
+    pub fn session_lead(client: &Client) -> Duration {
+        let highest = client.history_for_write().highest;
+        let is_unseen = highest > client.core.session().seen();
+        let now = client.cluster_time().filter(|_| is_unseen);
+        now.map_or(Duration::ZERO, |it| {
+            (highest.wall() + Duration::from_millis(2)).since(it)
+        })
+    }
+
     /// Returns the basis for new ids in the client's keyspace.
     pub fn basis(client: &Client) -> String {
         let (names, name) = (client.core.names(), client.keyspace());

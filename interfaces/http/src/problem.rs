@@ -146,6 +146,7 @@ impl Problem {
             (Some(refusal), _) => {
                 let problem = Self::from(error);
                 Self {
+                    // The Python package matches these words.
                     detail: format!("{} The refusal: {}", problem.detail, detail_of(&refusal)),
                     retry: problem.retry.filter(|_| refusal.is_retryable()),
                     refused_with: Some(refusal.status().code()),

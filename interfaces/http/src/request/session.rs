@@ -3,7 +3,7 @@
 //! The interface keeps no sessions. Each request has the one that its header brings, or a new one.
 
 use axum::http::{Extensions, HeaderMap, HeaderName, HeaderValue};
-use dunlin_client::{Client, Consistency};
+use dunlin_client::{Client, Consistency, WriteId};
 use dunlin_protocol::forms::{is_word, unquote};
 
 use super::Query;
@@ -36,6 +36,11 @@ impl Session {
 
     pub(crate) fn of(request: &Extensions) -> Option<&Self> {
         request.get()
+    }
+
+    /// Returns how far its versions are ahead of this node.
+    pub(crate) fn lead(&self) -> std::time::Duration {
+        WriteId::session_lead(&self.0)
     }
 
     /// Adds the token to the headers of an answer.

@@ -4,18 +4,19 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use axum::Extension;
 use axum::extract::State;
-use axum::http::Uri;
 use axum::http::header::CACHE_CONTROL;
+use axum::http::{HeaderMap, Uri};
 use axum::response::{IntoResponse, Response};
 use dunlin_client::{Millis, Status, WriteId};
 use dunlin_front::Deadline;
-use dunlin_protocol::{Right, Rights};
+use dunlin_protocol::{Right, Rights, Times};
 use serde::Serialize;
 use utoipa::ToSchema;
 
-use super::openapi::{Choices, KeyspacePath, NoKeyspace, Refused};
+use super::openapi::{Choices, KeyspacePath, NoKeyspace, Refused, WithSession};
 use super::{App, TIMEOUT, json_response};
 use crate::problem::Problem;
+use crate::request::session::Session;
 use crate::request::{Query, Target};
 
 /// How far the estimate of the cluster's time may be from the machine's clock if the two agree.
@@ -31,17 +32,20 @@ pub(super) struct Hello {
 }
 
 /// Returns the time and the basis for write ids
+///
+/// With a session token, it waits until new ids exceed the session's versions.
 #[utoipa::path(
     get,
     path = "/v1/hello/{keyspace}",
     tag = "Keyspaces",
-    params(KeyspacePath, Choices),
+    params(KeyspacePath, Choices, WithSession),
     responses((status = 200, description = "Valid for a second", body = Hello), NoKeyspace, Refused)
 )]
 pub(super) async fn hello(
     State(app): State<App>,
     Extension(rights): Extension<Rights>,
     uri: Uri,
+    headers: HeaderMap,
 ) -> Result<Response, Problem> {
     let mut query = Query::of(uri.query())?;
     let deadline = Deadline::after(query.timeout(app.longest_timeout)?.unwrap_or(TIMEOUT));
@@ -50,6 +54,15 @@ pub(super) async fn hello(
     let name = Target::below("/v1/hello/", uri.path())?.keyspace;
     let client = app.keyspace_for_keys(&name, &rights, Right::Write);
     let client = deadline.bound(client).await??;
+    // A greater lead comes from a wrong clock, and only the writes of its key have to fail.
+    let lead = Session::resume(&client, &headers)?.lead();
+    if !lead.is_zero() && lead <= Times::default().max_clock_skew {
+        if lead > deadline.left() {
+            let why = format!("the session is {} ms ahead of this node", lead.as_millis());
+            return Err(Problem::of(Status::ClockSkew, why));
+        }
+        tokio::time::sleep(lead).await;
+    }
     let unknown = || Problem::of(Status::NotReady, "the cluster's time is not known yet");
     let hello = Hello {
         time_micros: micros(client.cluster_time().ok_or_else(unknown)?),
