@@ -30,8 +30,6 @@ def language(request: pytest.FixtureRequest) -> Language:
     assert isinstance(request.param, Language)
     if any(it in request.node.name for it in request.param.skips):
         pytest.skip("the client differs by design: see languages.py")
-    if any(it in request.node.name for it in request.param.bugs):
-        request.applymarker(pytest.mark.xfail(reason="a known bug: see languages.py"))
     return request.param
 
 

@@ -17,8 +17,6 @@ class Language:
     in_doubt_codes: tuple[str, ...] = ("OUTCOME_UNKNOWN",)
     skips: tuple[str, ...] = ()
     """Parts of the names of tests whose rules the client does not follow."""
-    bugs: tuple[str, ...] = ()
-    """Parts of the names of tests that the client should pass, but fails."""
 
 
 def _thin(name: str) -> Language:
@@ -33,6 +31,5 @@ PYTHON = Language(
     in_doubt_codes=("OUTCOME_UNKNOWN", "TIMEOUT"),
     # It supports old nodes, so it has no write ids, and detects a stale watch on its own.
     skips=("over_16_mib", "only_old_nodes", "after_a_failure_event", "the_same_codes"),
-    bugs=("in_doubt[python-json]", "in_doubt[python-cut_problem]", "without_a_length", "web_page"),
 )
 LANGUAGES = [PYTHON, _thin("typescript"), _thin("go"), _thin("java")]

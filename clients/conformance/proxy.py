@@ -6,6 +6,7 @@ sees keep-alive, lost replies and truncation as it would without the proxy.
 
 import json
 import socket
+import time
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass, field
@@ -30,6 +31,7 @@ class Request:
     status: int | None = None
     """The status from the node, or `None` without a reply."""
     response_bytes: int = 0
+    response_delay_seconds: float = 0
 
     @property
     def is_write(self) -> bool:
@@ -113,6 +115,7 @@ def _relay(upstream: socket.socket, client: socket.socket, sent: list[Request]) 
         while (part := upstream.recv(1 << 16)) and sent:
             sent[-1].status = sent[-1].status or int(part.split(maxsplit=2)[1])
             sent[-1].response_bytes += len(part)
+            time.sleep(sent[-1].response_delay_seconds)
             client.sendall(part)
     _shut_down(client)
 

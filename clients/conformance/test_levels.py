@@ -8,7 +8,7 @@ from dunlin.testing import Cluster, Faults
 
 from driver import Driver, command, ok, refusal
 from keyspace import Keyspace
-from proxy import Proxy
+from proxy import Proxy, Request
 from waiting import wait_until_whole
 
 
@@ -89,6 +89,44 @@ def test_alternating_writers_never_lose_the_later_write(
     versions = [it("put", key="k", value=str(number), level=level) for number, it in writers]
     assert versions == sorted(set(versions))
     assert keyspace.contents()[b"k"] == b"19"
+
+
+def test_slow_responses_do_not_backdate_writes(
+    db: Driver, other: Driver, keyspace: Keyspace, proxy: Proxy
+) -> None:
+    def delay(request: Request) -> None:
+        request.response_delay_seconds = 0.05
+
+    proxy.intercept = delay
+    for key in "abcdefgh":
+        other("put", key=key, value="earlier", level="one")
+        db("put", key=key, value="later", level="one")
+    assert list(keyspace.contents().values()) == [b"later"] * 8
+
+
+@pytest.mark.parametrize("in_batch", [False, True], ids=["put", "batch"])
+def test_a_resumed_session_overwrites_a_version_from_a_fast_clock(
+    db: Driver, http: httpx.Client, keyspace: Keyspace, proxy: Proxy, in_batch: bool
+) -> None:
+    db.connect(urls=proxy.urls[1:2])
+    for _ in range(10):
+        db("put", key="warm-up", value="v", level="one")
+    hello = http.get(f"/v1/hello/{keyspace.name}").json()
+    ahead = http.put(
+        f"/v1/kv/{keyspace.name}/k",
+        content="earlier",
+        params={"write_id": f"{hello['time_micros'] + 300_000}.{'1' * 16}.{hello['basis']}"},
+        headers={"x-dunlin-session": "new"},
+    )
+    db("session", name="s", token=(token := ahead.raise_for_status().headers["x-dunlin-session"]))
+    proxy.requests.clear()
+    if in_batch:
+        ok(*db("batch", items=[command("put", key="k", value="later")], session="s"))
+    else:
+        db("put", key="k", value="later", session="s")
+    assert keyspace.contents()[b"k"] == b"later"
+    assert "/hello/" in proxy.requests[0].target
+    assert proxy.requests[0].headers["x-dunlin-session"] == token
 
 
 def test_a_session_reads_its_writes_at_a_lagging_node(

@@ -54,6 +54,7 @@ def test_a_value_without_a_length_is_not_taken_as_whole(db: Driver, proxy: Proxy
 def test_a_web_page_is_not_taken_as_a_value(db: Driver, proxy: Proxy) -> None:
     proxy.intercept = lambda _: response(200)
     db.refusal("get", key="k", timeout=300)
+    db.refusal("download", key="k", timeout=300)
 
 
 def test_failures_without_a_node_have_the_same_codes(db: Driver, proxy: Proxy) -> None:

@@ -9,6 +9,10 @@ from dunlin.testing import Cluster, Faults
 from driver import Driver
 from keyspace import Keyspace
 from proxy import Proxy, Request, problem, response
+from waiting import wait_until
+
+MISSING = problem(404, "NOT_FOUND", in_doubt=False)
+UNAVAILABLE = problem(503, "UNAVAILABLE", in_doubt=False, retry="same")
 
 
 def test_a_watch_of_a_prefix_reports_later_changes(db: Driver, keyspace: Keyspace) -> None:
@@ -87,10 +91,44 @@ def test_a_watch_finds_a_large_value_that_a_quorum_lacks(
     db: Driver, other: Driver, proxy: Proxy
 ) -> None:
     db("watch", name="w", key="k")
-    missing = problem(404, "NOT_FOUND", in_doubt=False)
-    proxy.intercept = lambda it: None if "consistency=all" in it.target else missing
+    proxy.intercept = lambda it: None if "consistency=all" in it.target else MISSING
     other("put", key="k", value=bytes(300_000))
     assert len(db("next", name="w", cancel_after=10_000)["value"]) == 300_000
+
+
+@pytest.mark.parametrize("state", ["missing", "older"])
+def test_a_watch_waits_until_a_quorum_has_a_large_value(
+    db: Driver, other: Driver, proxy: Proxy, state: str
+) -> None:
+    stale = {"missing": MISSING, "older": response(200, f'ETag: "{"0" * 26}"', body="old")}
+
+    def lag(request: Request) -> bytes | None:
+        if "consistency=all" in request.target:
+            return UNAVAILABLE
+        has_caught_up = any("consistency=quorum" in it.target for it in proxy.requests[:-1])
+        return stale[state] if "/kv/" in request.target and not has_caught_up else None
+
+    db("watch", name="w", key="k")
+    proxy.intercept = lag
+    other("put", key="k", value=bytes(300_000))
+    assert len(db("next", name="w", cancel_after=10_000)["value"]) == 300_000
+
+
+@pytest.mark.parametrize("ttl", [None, 1000], ids=["deleted", "expired"])
+def test_a_vanished_large_value_does_not_stall_a_watch(
+    db: Driver, other: Driver, keyspace: Keyspace, proxy: Proxy, ttl: int | None
+) -> None:
+    def vanish(request: Request) -> bytes | None:
+        if "/kv/" in request.target:
+            if ttl is None:
+                keyspace.delete("large")
+            wait_until(lambda: b"large" not in keyspace.contents())
+        return UNAVAILABLE if "consistency=all" in request.target else None
+
+    db("watch", name="w", key="large")
+    proxy.intercept = vanish
+    other("put", key="large", value=bytes(300_000), ttl=ttl)
+    db.changes_until("w", b"large", None)
 
 
 @pytest.mark.slow

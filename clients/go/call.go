@@ -122,7 +122,8 @@ func (k *call) interruption() *Error {
 
 // estimate returns the cluster's time, and asks the node for it if necessary.
 func (k *call) estimate() (estimate, *failure) {
-	if e, ok := k.client.clock.current(k.client.keyspace, time.Now()); ok {
+	e, ok := k.client.clock.current(k.client.keyspace, time.Now())
+	if s := k.client.session; ok && (s == nil || !s.needsHello) {
 		return e, nil
 	}
 	return k.hello()
@@ -130,11 +131,18 @@ func (k *call) estimate() (estimate, *failure) {
 
 func (k *call) hello() (estimate, *failure) {
 	c := k.client
-	h, res, f := fetch[hello](k, c.request(http.MethodGet, "hello", ""), maxReplyBytes)
+	r, asked := c.request(http.MethodGet, "hello", ""), time.Now()
+	if c.session != nil && c.session.needsHello {
+		r.session = c.session
+	}
+	h, res, f := fetch[hello](k, r, maxReplyBytes)
 	if f != nil {
 		return estimate{}, f
 	}
-	return c.clock.sample(c.keyspace, h, headerInt(res.Header, clockHeader), time.Now()), nil
+	if r.session != nil {
+		r.session.needsHello = false
+	}
+	return c.clock.sample(c.keyspace, h, headerInt(res.Header, clockHeader), asked, time.Now()), nil
 }
 
 // backoff grows exponentially to about a second, with jitter.

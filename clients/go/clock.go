@@ -12,6 +12,8 @@ const (
 	estimateLifetime = time.Second
 	wantedSamples    = 3
 	maxFloorLead     = 20 * time.Second
+	// A sample lags by up to its round trip, so a slow one could backdate later writes.
+	maxRoundTrip = 2 * time.Millisecond
 )
 
 // idClock generates write ids from the cluster's time. It only subtracts the times that it is
@@ -59,11 +61,11 @@ func (c *idClock) current(keyspace string, now time.Time) (estimate, bool) {
 	return e, e.samples >= wantedSamples && !e.expired(now)
 }
 
-func (c *idClock) sample(keyspace string, h hello, clockMicros int64, now time.Time) estimate {
+func (c *idClock) sample(keyspace string, h hello, clock int64, asked, now time.Time) estimate {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.floorMicros-h.TimeMicros > maxFloorLead.Microseconds() {
-		c.floorMicros = clockMicros
+		c.floorMicros = clock
 	}
 	if c.estimates == nil {
 		c.estimates = map[string]estimate{}
@@ -75,7 +77,9 @@ func (c *idClock) sample(keyspace string, h hello, clockMicros int64, now time.T
 	}
 	e.micros = max(e.micros, h.TimeMicros-now.Sub(e.first).Microseconds())
 	e.basis = h.Basis
-	e.samples++
+	if now.Sub(asked) <= maxRoundTrip {
+		e.samples++
+	}
 	c.estimates[keyspace] = e
 	return e
 }

@@ -9,6 +9,8 @@ import (
 type session struct {
 	busy  chan struct{}
 	token atomic.Pointer[string]
+	// Whether the token may have versions that the clock has not observed. Guarded by busy.
+	needsHello bool
 }
 
 // Session returns a view that reads its own writes through any node. Pass "" for a new session, or
@@ -16,7 +18,7 @@ type session struct {
 // "session".
 func (c *Client) Session(token string) *Client {
 	view := c.At("")
-	view.session = &session{busy: make(chan struct{}, 1)}
+	view.session = &session{busy: make(chan struct{}, 1), needsHello: token != ""}
 	view.session.token.Store(&token)
 	return view
 }

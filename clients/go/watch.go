@@ -201,18 +201,22 @@ func (w *Watch) deliver(stream *eventStream) *failure {
 }
 
 // fetch reads a value that was too large for its event, whose replica may be ahead of the others.
-// It returns no change if the value has expired, or its delete follows.
+// It returns no change if the value has expired, or its delete follows. Only All can show that, so
+// a quorum without the value is a transient failure: resuming repeats the event unless it is gone.
 func (w *Watch) fetch(announced Entry) (_ Change, f *failure) {
 	for _, level := range []Level{"", All, Quorum} {
 		k := w.client.At(level).begin(w.ctx)
 		entry, _, err := k.get(announced.Key)
-		if err == nil && (level != "" || entry.Version >= announced.Version) {
+		if err == nil && (level == All || entry.Version >= announced.Version) {
 			return Change{ChangePut, entry}, nil
 		}
-		if level != "" && errors.Is(err, ErrNotFound) {
+		if level == All && errors.Is(err, ErrNotFound) {
 			return Change{}, nil
 		}
-		f = cmp.Or(k.retries.best, &failure{kind: lost, err: ErrReadTimeout})
+		f = &failure{kind: lost, err: ErrReadTimeout}
+		if err != nil && !errors.Is(err, ErrNotFound) {
+			f = cmp.Or(k.retries.best, f)
+		}
 	}
 	return Change{}, f
 }

@@ -7,11 +7,12 @@ from collections.abc import Iterator
 from contextlib import suppress
 from typing import Any
 
+import httpx
 import pytest
 
 import dunlin
 from dunlin._core.io import Broken, Message
-from dunlin._drivers import run
+from dunlin._drivers.blocking import run
 
 OK = b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nab"
 CHUNKED = b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n1\r\na\r\n1\r\nb\r\n0\r\n\r\n"
@@ -60,6 +61,15 @@ def test_one_connection_serves_every_framing(get: Any) -> None:
     server = Server([OK, CHUNKED, hints + OK, unframed])
     assert [get(server) for _ in range(4)] == [b"ab"] * 4
     assert server.requests[0].startswith(b"GET /prefix/a HTTP/1.1\r\nhost: 127.0.0.1:")
+
+
+def test_a_value_without_a_length_is_checked_against_its_size(db: dunlin.Client) -> None:
+    version, url = db.put("a", "whole"), db.url.split(",")[0]
+    head = f'HTTP/1.0 200 OK\r\nETag: "{version}"\r\n\r\n'.encode()
+    size = httpx.get(f"{url}/v1/kv/{db.keyspace}/a?attributes=true", trust_env=False).content
+    server = Server(*([head + body] for body in (b"who", size, b"whole", size)))
+    with dunlin.Client(server.url) as proxied:
+        assert proxied.get("a") == b"whole"
 
 
 def test_a_bad_response_is_an_error_and_nothing_is_resent(get: Any) -> None:

@@ -206,7 +206,7 @@ def test_a_large_plain_write_is_repeated_only_if_it_was_not_sent(
 def test_a_wrong_clock_does_no_harm(
     db: Client, monkeypatch: pytest.MonkeyPatch, error: int
 ) -> None:
-    monkeypatch.setattr("dunlin._drivers.BlockingIo.wall", lambda _: time.time() + error)
+    monkeypatch.setattr("dunlin._drivers.blocking.BlockingIo.wall", lambda _: time.time() + error)
     assert [db.incr("n"), db.incr("n")] == [1, 2]
 
 
@@ -214,7 +214,7 @@ def test_a_correction_ends_with_the_wrong_clock(
     flaky: Client, network: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     with monkeypatch.context() as patch:
-        patch.setattr("dunlin._drivers.BlockingIo.wall", lambda _: time.time() + 60)
+        patch.setattr("dunlin._drivers.blocking.BlockingIo.wall", lambda _: time.time() + 60)
         flaky.incr("n")
     for _ in range(5):
         flaky.incr("n")

@@ -111,6 +111,6 @@ def test_no_call_continues_in_another_keyspace(
     # The holder could not release its lock, whose lease still excludes others.
     assert not db.lock("free", wait=0).acquire()
     # The idempotency keys of a slow clock predate the rename.
-    monkeypatch.setattr("dunlin._drivers.BlockingIo.wall", lambda _: time.time() - 60)
+    monkeypatch.setattr("dunlin._drivers.blocking.BlockingIo.wall", lambda _: time.time() - 60)
     with cluster.client(db.keyspace) as slow:
         assert slow.incr("n") == 2

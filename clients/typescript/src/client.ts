@@ -48,7 +48,8 @@ export class Keyspace {
   /** Starts a session, or continues one from its `token`. */
   session(token = "new"): Session {
     if (!PRINTABLE.test(token)) throw invalid("the token is damaged: pass a session's `token`");
-    return new Session(this.#scope, { token, mutex: new Semaphore(1) });
+    const needsHello = token !== "new";
+    return new Session(this.#scope, { token, needsHello, mutex: new Semaphore(1) });
   }
 
   /** Returns a key's entry, or `null` if it has no value. */

@@ -4,7 +4,7 @@ import { Call } from "./link/call.js";
 import { events, type ServerEvent } from "./link/events.js";
 import type { Scope } from "./link/link.js";
 import type { Response } from "./link/response.js";
-import { backoff, isTransient } from "./link/retry.js";
+import { backoff, Failure, isTransient } from "./link/retry.js";
 import { onAbort, sleep } from "./link/waiting.js";
 import { get } from "./read.js";
 import type { Bytes, CallOptions, Entry, Level } from "./types.js";
@@ -158,6 +158,12 @@ export class Watch implements AsyncIterable<Change> {
   async #fetch({ key, version }: Entry): Promise<Entry | null> {
     const entry = await get(this.#call(), key);
     if (entry && entry.version >= version) return entry;
-    return get(this.#call("all", 2000), key).catch(() => get(this.#call("quorum"), key));
+    return get(this.#call("all", 2000), key).catch(async () => {
+      const found = await get(this.#call("quorum"), key);
+      if (found && found.version >= version) return found;
+      // Resuming repeats the event, unless the value is gone.
+      const detail = "a quorum lacks the value of an event";
+      throw Failure.problem({ status: 503, code: "UNAVAILABLE", detail, retry: "same" });
+    });
   }
 }

@@ -67,6 +67,8 @@ def encode(message: Message) -> bytes | None:
 class Response:
     """A buffered `Stream`. httptools calls its `on_` methods."""
 
+    is_mock = False
+
     def __init__(self) -> None:
         self.status = self._received = 0
         self.headers: Mapping[str, str] = {}

@@ -23,7 +23,7 @@ from ._core.scan import Scan, ScanOptions
 from ._core.scope import Scope
 from ._core.sources import PART_BYTES
 from ._core.watch import Feed
-from ._drivers import AsyncIo, acquired
+from ._drivers.aio import AsyncIo, acquired
 from .errors import LockLost
 from .results import Entry, Event
 

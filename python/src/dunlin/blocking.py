@@ -24,7 +24,7 @@ from ._core.process import PerProcess
 from ._core.scan import Scan, ScanOptions
 from ._core.scope import Scope
 from ._core.watch import Feed
-from ._drivers import BlockingIo, run
+from ._drivers.blocking import BlockingIo, run
 from .errors import LockLost
 from .results import Entry, Event
 

@@ -116,18 +116,27 @@ export class Call {
 
   /** Samples cluster time at a node. */
   hello(node: URL): Promise<Estimate> {
-    const { link, keyspace } = this.scope;
-    return this.send(node, { method: "GET", path: this.path("hello") }, async (response) => {
-      const hello = await response.json<Hello>("time_micros");
-      if (!Number.isSafeInteger(hello.time_micros)) throw response.foreign();
-      return link.clock.sample(keyspace, hello, Number(response.header("dunlin-clock")));
-    });
+    const { link, keyspace, session } = this.scope;
+    const headers = session?.needsHello ? { [SESSION]: session.token } : undefined;
+    const askedAt = link.clock.now();
+    return this.send(
+      node,
+      { method: "GET", path: this.path("hello"), headers },
+      async (response) => {
+        const hello = await response.json<Hello>("time_micros");
+        if (!Number.isSafeInteger(hello.time_micros)) throw response.foreign();
+        if (session) session.needsHello = false;
+        return link.clock.sample(keyspace, hello, Number(response.header("dunlin-clock")), askedAt);
+      },
+    );
   }
 
   /** Returns the estimate for a write's id. A lost `hello` puts no write in doubt. */
   async estimate(node: URL): Promise<Estimate> {
+    const { link, keyspace, session } = this.scope;
+    const known = session?.needsHello ? undefined : link.clock.estimate(keyspace);
     try {
-      return this.scope.link.clock.estimate(this.scope.keyspace) ?? (await this.hello(node));
+      return known ?? (await this.hello(node));
     } catch (error) {
       throw error instanceof Failure ? error.beforeWrite() : error;
     }

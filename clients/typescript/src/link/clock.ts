@@ -2,6 +2,8 @@ import { randomBytes } from "node:crypto";
 
 const ESTIMATE_MICROS = 1_000_000;
 const SAMPLES = 3;
+/** A sample lags by up to its round trip, so a slow one could backdate later writes. */
+const MAX_ROUND_TRIP_MICROS = 2000;
 const MAX_LEAD_MICROS = 20_000_000;
 
 export interface Hello {
@@ -27,7 +29,7 @@ export class IdClock {
   #floor = 0;
   readonly #estimates = new Map<string, Estimate>();
 
-  constructor(private readonly now = () => Math.floor(performance.now() * 1000)) {}
+  constructor(readonly now = () => Math.floor(performance.now() * 1000)) {}
 
   /** Orders later ids after a time that a node has reported. */
   observe(clock: number): void {
@@ -41,12 +43,12 @@ export class IdClock {
   }
 
   /** Adds a response to `hello`, with its `Dunlin-Clock`. */
-  sample(keyspace: string, hello: Hello, clock: number): Estimate {
+  sample(keyspace: string, hello: Hello, clock: number, askedAt: number): Estimate {
     const [now, old] = [this.now(), this.#valid(keyspace)];
     const estimate = {
       offset: Math.max(hello.time_micros - now, old?.offset ?? -Infinity),
       basis: hello.basis,
-      samples: (old?.samples ?? 0) + 1,
+      samples: (old?.samples ?? 0) + Number(now - askedAt <= MAX_ROUND_TRIP_MICROS),
       expiresAt: old?.expiresAt ?? now + ESTIMATE_MICROS,
     };
     this.#estimates.set(keyspace, estimate);

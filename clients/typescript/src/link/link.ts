@@ -57,5 +57,7 @@ export interface Scope {
 
 export interface SessionState {
   token: string;
+  /** Whether the token may have versions that the clock has not observed. */
+  needsHello: boolean;
   mutex: Semaphore;
 }

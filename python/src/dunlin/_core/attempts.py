@@ -308,9 +308,12 @@ def _error(answer: Answer) -> DunlinError:
     status = answer.stream.status
     # A proxy may have passed the request on before it gave up, and may answer with JSON, too.
     may_be_sent = status >= 500 or status in (408, 499)
+    is_problem = answer.headers.get("content-type") == "application/problem+json"
+    if is_problem and not answer.body.rstrip().endswith(b"}"):
+        # The missing part may have said that the write is in doubt.
+        raise Broken(f"the response with the status {status} is truncated")
     with suppress(ValueError, KeyError, TypeError):
         error = error_in(json.loads(answer.body))
-        is_problem = answer.headers.get("content-type") == "application/problem+json"
         is_known = type(error) is not DunlinError or (is_problem and status not in (502, 504))
         if not may_be_sent or (is_known and error.status == status):
             return error

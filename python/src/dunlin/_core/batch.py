@@ -125,7 +125,9 @@ class Batch:
         request.body = json.dumps({"items": items}, separators=(",", ":")).encode()
         request.is_whole = lambda answer: (
             len(answer.json()["results"]) == len(items)
-            and all("code" in it or "version" in it for it in answer.json()["results"])
+            and all(
+                "code" in it or answer.is_version(it["version"]) for it in answer.json()["results"]
+            )
         )
         return request
 

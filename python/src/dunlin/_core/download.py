@@ -8,7 +8,7 @@ from ..errors import ConditionFailed, NotFound, error_of
 from . import attributes, forms
 from .forms import Level
 from .io import Broken, Stream
-from .scope import Scope
+from .scope import NO_LENGTH, Scope
 
 # A download fails after this many connections in a row that brought nothing.
 _MAX_BREAKS = 5
@@ -38,6 +38,8 @@ class Download:
         self.position, self.version = 0, ""
         stream = await self._connect()
         self.version = forms.version_in(stream.headers)
+        if "content-length" not in stream.headers:
+            raise error_of("BAD_FRAME", NO_LENGTH)
         self.size = int(stream.headers["content-length"])
         if (found := attributes.in_headers(stream)) is None:
             found = await self._scope.attributes_of(self._key, self._level, self.version)
@@ -51,6 +53,9 @@ class Download:
             request.headers = {"if-match": f'"{self.version}"', "range": f"bytes={self.position}-"}
         answer = await self._scope.read(request, self._key)
         self._stream, self._node = answer.stream, answer.node
+        if not (answer.has_version() or answer.stream.is_mock):
+            await self.close()
+            raise error_of("BAD_FRAME", "the response is not from a Dunlin node: it has no version")
         if self.position and answer.stream.status != 206:
             await self.close()
             raise error_of("BAD_FRAME", "a proxy ignores `Range`, so the download cannot resume")

@@ -64,6 +64,8 @@ class Stream(Protocol):
 
     status: int
     headers: Mapping[str, str]
+    is_mock: bool
+    """Whether a custom transport has made it up, so that it may lack a real version or length."""
 
     def raw_headers(self) -> list[tuple[bytes, bytes]]:
         """Returns the header lines in their order."""

@@ -6,6 +6,7 @@ import json
 import logging
 import math
 import random
+import re
 import secrets
 import threading
 from collections.abc import Callable, Mapping
@@ -24,6 +25,8 @@ from .session import Session
 
 # Seconds between the health checks of a node with idle watches, and for the answer to one.
 CHECK_PERIOD = 2.0
+# Only the start must match, because a compressing proxy may add a suffix to the `ETag`.
+_VERSION = re.compile("[0-9A-Z]{26}")
 
 
 def uuid7(at_millis: int, counter: int) -> str:
@@ -88,6 +91,12 @@ class Answer:
     @property
     def headers(self) -> Mapping[str, str]:
         return self.stream.headers
+
+    def is_version(self, text: str) -> bool:
+        return bool(text and (self.stream.is_mock or _VERSION.match(text)))
+
+    def has_version(self) -> bool:
+        return self.is_version(forms.version_in(self.headers))
 
     def json(self) -> Any:
         try:

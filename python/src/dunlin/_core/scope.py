@@ -21,6 +21,7 @@ from .sources import Bytes
 from .trial import Trial
 
 JSON = {"content-type": "application/json"}
+NO_LENGTH = "the value may be truncated: make the proxy pass on `Content-Length`"
 # Levels that spare a write the majority or the ocean. An id would bring both back, by Paxos.
 _NEAR_LEVELS = ("one", "1", "local-one", "local-quorum", "session", "bounded")
 # An id lasts two minutes, which a larger upload may outlast.
@@ -80,10 +81,24 @@ class Scope:
         return self.request("GET", f"/{forms.escaped(key)}", self.level_of(level))
 
     async def find(self, key: str, level: Level | None) -> Answer | None:
-        try:
-            return await self.read(self.reading(key, level), key)
-        except NotFound:
-            return None
+        request, end = self.reading(key, level), self.link.io.now() + self.timeout
+        request.is_whole = lambda answer: answer.has_version() or answer.stream.is_mock
+        while True:
+            try:
+                answer = await self.read(request, key)
+            except NotFound:
+                return None
+            is_framed = "content-length" in answer.headers or "transfer-encoding" in answer.headers
+            if is_framed or answer.stream.is_mock:
+                return answer
+            # An HTTP/1.0 proxy has dropped the length, so only a node can rule out truncation.
+            if (stored := await self.describe(key, level)) is None:
+                return None
+            is_same = stored.get("version") == forms.version_in(answer.headers)
+            if is_same and stored.get("value_len") == len(answer.body):
+                return answer
+            if self.link.io.now() >= end:
+                raise error_of("READ_TIMEOUT", NO_LENGTH)
 
     async def describe(self, key: str, level: Level | None) -> dict[str, Any] | None:
         """Returns the fields of a value but its bytes, as a list has them."""
@@ -152,7 +167,7 @@ class Scope:
             raise invalid(f"a value with attributes {ONE_CONDITION}")
         request = self.request("POST", f":{item.op}", self.level_of(level, item.is_serial))
         request.headers, request.body = JSON, json.dumps(item.json()).encode()
-        request.is_whole = lambda answer: answer.json()["version"]
+        request.is_whole = lambda answer: answer.is_version(answer.json()["version"])
         fields = (await self._send(request, item, trial)).json()
         return Written(fields["version"], fields.get("number"))
 
@@ -174,7 +189,7 @@ class Scope:
                     request.headers["if-match"] = "*"
                 case "if_absent":
                     request.headers["if-none-match"] = "*"
-        request.is_whole = lambda answer: forms.version_in(answer.headers)
+        request.is_whole = Answer.has_version
         answer = await self._send(request, item, trial)
         return Written(forms.version_in(answer.headers))
 

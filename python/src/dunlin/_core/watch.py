@@ -30,6 +30,10 @@ _HEARTBEAT, _MAX_SILENCE, _MAX_OLD_SILENCE = "1s", 3.0, 20.0
 _STALE = 12.0
 
 
+class _Behind(Exception):
+    """A quorum lacks the value of an event, and the other replicas cannot be read."""
+
+
 class Feed:
     """Reads Server-Sent Events, and resumes behind the last one when a stream ends."""
 
@@ -203,7 +207,12 @@ class Feed:
     async def _fetch_value(self) -> None:
         """Replaces the first event, whose value is too large for one, by the key's state."""
         _, token, fields = self._events[0]
-        entry = await self._at_least(forms.key_in(fields), fields["version"])
+        try:
+            entry = await self._at_least(forms.key_in(fields), fields["version"])
+        except _Behind:
+            # Resuming repeats the event, unless the value is gone.
+            self._events.clear()
+            return await self._disconnect()
         if entry is None:
             # It has expired, or the event of its deletion follows.
             self._events[0] = ("progress", token, {})
@@ -220,7 +229,10 @@ class Feed:
             return entry
         with suppress(Unavailable):
             return await replace(scope, timeout=min(scope.timeout, _ASK_ALL)).entry(key, "all")
-        return await scope.entry(key, "quorum")
+        entry = await scope.entry(key, "quorum")
+        if entry is None or entry.version < version:
+            raise _Behind
+        return entry
 
     async def _receive(self, stream: Stream) -> None:
         try:

@@ -83,11 +83,7 @@ final class Call {
 
   /** Returns a successful response, which the caller must close. */
   Response send(Request request) throws Failure {
-    Session session = scope.session();
-    if (session != null) {
-      request.headers.put(Session.HEADER, session.token());
-    }
-    return exchange(request.param("consistency", scope.level()), session);
+    return exchange(request.param("consistency", scope.level()), scope.session());
   }
 
   Json json(Request request, long limit) throws Failure {
@@ -98,6 +94,9 @@ final class Call {
 
   private Response exchange(Request request, Session session) throws Failure {
     latest = request;
+    if (session != null) {
+      request.headers.put(Session.HEADER, session.token());
+    }
     // A stream has only one attempt, which therefore gets all the time.
     long share = request.source == null ? retry.attemptMillis() : Retry.MAX_ATTEMPT_MILLIS;
     long left = Math.max(1, remaining() - request.holdMillis);
@@ -134,15 +133,26 @@ final class Call {
 
   IdClock.Estimate estimate() throws Failure {
     var estimate = transport.clock.estimate(scope.keyspace());
-    return estimate.isPresent() ? estimate.get() : hello();
+    return estimate.isPresent() && !needsHello() ? estimate.get() : hello();
+  }
+
+  private boolean needsHello() {
+    return scope.session() != null && scope.session().needsHello;
   }
 
   IdClock.Estimate hello() throws Failure {
-    try (Response response = exchange(new Request("GET", scope.path("hello")), null)) {
+    Session resumed = needsHello() ? scope.session() : null;
+    long askedAt = transport.clock.now();
+    try (Response response = exchange(new Request("GET", scope.path("hello")), resumed)) {
       Json json = response.json(Response.SMALL_JSON_BYTES);
       long clock = response.has("dunlin-clock") ? response.number("dunlin-clock") : 0;
-      return transport.clock.sample(
-          scope.keyspace(), json.number("time_micros"), json.text("basis"), clock);
+      var estimate =
+          transport.clock.sample(
+              scope.keyspace(), json.number("time_micros"), json.text("basis"), clock, askedAt);
+      if (resumed != null) {
+        resumed.needsHello = false;
+      }
+      return estimate;
     }
   }
 }

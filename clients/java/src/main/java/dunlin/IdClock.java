@@ -13,6 +13,9 @@ final class IdClock {
   private static final long MAX_LEAD = 20_000_000;
   private static final int SAMPLES = 3;
 
+  /** A sample lags by up to its round trip, so a slow one could backdate later writes. */
+  private static final long MAX_ROUND_TRIP = 2000;
+
   /** The offset from monotonic time to cluster time. */
   record Estimate(long since, int samples, long offset, String basis) {}
 
@@ -31,17 +34,23 @@ final class IdClock {
         .filter(it -> isValid(it) && it.samples >= SAMPLES);
   }
 
-  synchronized Estimate sample(String keyspace, long time, String basis, long nodeClock) {
-    long now = monotonic.getAsLong();
+  long now() {
+    return monotonic.getAsLong();
+  }
+
+  synchronized Estimate sample(
+      String keyspace, long time, String basis, long nodeClock, long askedAt) {
+    long now = now();
+    int count = now - askedAt <= MAX_ROUND_TRIP ? 1 : 0;
     if (floor - time > MAX_LEAD) {
       floor = nodeClock;
     }
     estimates.values().removeIf(it -> !isValid(it));
     return estimates.merge(
         keyspace,
-        new Estimate(now, 1, time - now, basis),
+        new Estimate(now, count, time - now, basis),
         (old, next) ->
-            new Estimate(old.since, old.samples + 1, Math.max(old.offset, next.offset), basis));
+            new Estimate(old.since, old.samples + count, Math.max(old.offset, next.offset), basis));
   }
 
   synchronized void observe(long nodeClock) {
@@ -55,11 +64,11 @@ final class IdClock {
   }
 
   synchronized String next(Estimate estimate) {
-    floor = Math.max(floor + 1, monotonic.getAsLong() + estimate.offset);
+    floor = Math.max(floor + 1, now() + estimate.offset);
     return floor + "." + HexFormat.of().toHexDigits(random.nextLong()) + "." + estimate.basis;
   }
 
   private boolean isValid(Estimate estimate) {
-    return monotonic.getAsLong() - estimate.since < VALIDITY;
+    return now() - estimate.since < VALIDITY;
   }
 }

@@ -11,6 +11,9 @@ public final class Session {
   private final ReentrantLock turn = new ReentrantLock(true);
   private volatile String token;
 
+  /** Whether the token may have versions that the clock has not observed. */
+  volatile boolean needsHello;
+
   /** Starts a session. Pass it to {@link Keyspace#withSession}. */
   public Session() {
     this("new");
@@ -19,6 +22,7 @@ public final class Session {
   /** Resumes a session from its {@link #token}, also in another process. */
   public Session(String token) {
     this.token = Request.checkToken("the session token", token);
+    needsHello = !token.equals("new");
   }
 
   /** Returns a token that covers all finished calls. */

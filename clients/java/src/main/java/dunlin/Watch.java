@@ -166,20 +166,24 @@ public final class Watch implements AutoCloseable {
     }
     try {
       // An event comes from one replica, which may be ahead of those of a read.
-      return Reads.get(scope, listed.key())
-          .filter(it -> it.version().compareTo(listed.version()) >= 0)
-          .or(() -> newest(listed.key()));
+      return atLeast(scope, listed).or(() -> newest(listed));
     } catch (DunlinException e) {
-      // Resuming repeats the event, or fails if access is gone.
+      // Resuming repeats the event unless the value is gone, or fails if access is gone.
       throw new Failure(e.code(), e.getMessage(), Failure.Next.SAME_ID, e);
     }
   }
 
-  private Optional<Entry> newest(Bytes key) {
+  private static Optional<Entry> atLeast(Scope scope, Entry listed) {
+    return Reads.get(scope, listed.key())
+        .filter(it -> it.version().compareTo(listed.version()) >= 0);
+  }
+
+  private Optional<Entry> newest(Entry listed) {
     try {
-      return Reads.get(scope.withLevel(Level.ALL.name()).withTimeout(ASK_ALL_MILLIS), key);
+      return Reads.get(scope.withLevel(Level.ALL.name()).withTimeout(ASK_ALL_MILLIS), listed.key());
     } catch (DunlinException e) {
-      return Reads.get(scope.withLevel(Level.QUORUM.name()), key);
+      Scope quorum = scope.withLevel(Level.QUORUM.name());
+      return Optional.of(atLeast(quorum, listed).orElseThrow(() -> e));
     }
   }
 }

@@ -16,8 +16,9 @@ class IdClockTest {
 
   private void sampleThrice() {
     for (long time : List.of(100L, 300L, 200L)) {
+      clock.sample("a", time, "slow", 0, now - 2001);
       assertTrue(clock.estimate("a").isEmpty());
-      clock.sample("a", time, "b" + time, 0);
+      clock.sample("a", time, "b" + time, 0, now - 2000);
     }
   }
 
@@ -41,10 +42,10 @@ class IdClockTest {
   @Test
   void staysAboveAnyPlausibleFloor() {
     clock.observe(5000);
-    var estimate = clock.sample("a", 100, "0", 0);
+    var estimate = clock.sample("a", 100, "0", 0, now);
     assertEquals(5001, time(estimate));
     assertEquals(5002, time(estimate));
     clock.observe(30_000_000);
-    assertEquals(151, time(clock.sample("a", 100, "0", 150)));
+    assertEquals(151, time(clock.sample("a", 100, "0", 150, now)));
   }
 }
