@@ -20,6 +20,10 @@ pub(super) fn give_up(next: &mut Topology, gone: &[NodeId]) -> Result<(), Change
         let left = next.members.iter_mut().filter(is_there);
         left.for_each(|member| member.is_leaving = false);
     }
+    if next.staying().all(|member| gone.contains(&member.id)) {
+        // Only nodes that had just joined are left. They keep the keyspaces, for a restore.
+        next.newcomers.clear();
+    }
     for node in gone {
         leave(next, *node)?;
     }
@@ -212,6 +216,16 @@ mod tests {
         assert_eq!(next.members, two.members[..1]);
         let mut partitions = next.assignments[0].partitions.iter();
         assert!(partitions.all(|r| r.new.is_none() && r.since(NodeId(1)) == Some(Epoch(1))));
+    }
+
+    #[test]
+    fn a_node_that_has_just_joined_can_be_the_only_survivor() {
+        let mut by = founded("losses", 3).members[2].clone();
+        by.data = dunlin_protocol::DataId(99);
+        let mut joined = founded("losses", 2);
+        crate::changing::join(&mut joined, &by, None).expect("it is new");
+        let next = impose(&joined, &nodes(&[1, 2]), 7).expect("possible");
+        assert!(next.staying().map(|it| it.id).eq(nodes(&[3])));
     }
 
     #[test]
