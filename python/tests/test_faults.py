@@ -1,6 +1,7 @@
 """Each fault has an effect that a client can see, and that ends with the fault."""
 
 import socket
+import subprocess
 import time
 from collections.abc import Callable
 
@@ -120,6 +121,10 @@ def test_full_disks_refuse_values_but_not_reads_or_deletes(cluster: Cluster, db:
     ask(node, db, "all", "old").raise_for_status()
     with cluster.faults.disk_full("all"):
         assert ask(node, db, "quorum", "new", "2s").json()["code"] == "DISK_FULL"
+        for level in "quorum", "serial":
+            with pytest.raises(dunlin.DunlinError) as refused:
+                db.put(level, "new", level=level)
+            assert refused.value.code == "DISK_FULL"
         assert db.get("k") == b"old"
         db.delete("k")
     until(lambda: ask(node, db, "all", "new").is_success)
@@ -206,3 +211,24 @@ def test_the_command_line_and_the_api_explain_wrong_faults(cluster: Cluster) -> 
     assert [it["id"] for it in cluster.run("chaos", "list")["faults"]] == [fault["id"]]
     with pytest.raises(dunlin.InvalidRequest, match="only `dunlin dev --chaos`"):
         cluster.run("dev-node", "--config", str(cluster.nodes[0].config))
+
+
+def test_a_region_outage_is_reported_as_it_is() -> None:
+    with Cluster(regions=["eu", "us", "ca"], chaos=True) as cluster:
+        for name in "system", "default":
+            cluster.run("keyspace", "alter", name, "--replicas", "eu=1,us=1")
+        cluster.run("keyspace", "alter", "default", "--serial", "eu")
+        cluster.run("node", "wait")
+        cluster.run("token", "list")
+        for node in cluster.nodes:
+            assert "dunlin_requests_total{" not in HTTP.get(f"{node.url}/metrics").text
+        cluster.faults.kill(1)
+
+        def warnings(command: str) -> str:
+            words = [cluster.program, "keyspace", *command.split()]
+            ran = subprocess.run(words, env=cluster.environment, capture_output=True, text=True)
+            return ran.stderr if ran.returncode == 0 else ""
+
+        until(lambda: "until rebalancing ends" in warnings("alter default --serial us"))
+        assert cluster.run("keyspace", "show", "default")["moving_partitions"] > 0
+        assert "cannot check" in warnings("create new --replicas us=1")

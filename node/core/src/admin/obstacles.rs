@@ -22,9 +22,15 @@ impl Obstacles {
     pub fn of(topology: &Topology, is_alive: impl Fn(NodeId) -> bool) -> Self {
         let dropping = topology.dropping_keyspaces();
         let wait = |keyspace| topology.drop_waits_for(keyspace, |node, _| is_alive(node));
-        let sentence = |region| {
+        let sentence = |region: &str| {
+            let mut members = topology.members.iter().filter(|it| it.region == region);
+            let last_resort = if members.any(|it| is_alive(it.id)) {
+                "If a node is permanently lost, use `dunlin node leave`"
+            } else {
+                "If the region is permanently lost, use `dunlin region remove`"
+            };
             format!(
-                "partitions cannot finish moving without a majority of their replicas in the region {region:?}: start what is down there. If the region is permanently lost, use `dunlin region remove`"
+                "partitions cannot finish moving without a majority of their replicas in the region {region:?}: start what is down there. {last_resort}"
             )
         };
         Self {

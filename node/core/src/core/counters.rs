@@ -2,9 +2,12 @@
 
 use std::time::Duration;
 
-use dunlin_protocol::Consistency;
 use dunlin_protocol::message::{ClientRequest, ScanRequest};
 use dunlin_protocol::{Action, Command, Edit, Level, Mutation, Operation, Status, Topology};
+use dunlin_protocol::{Consistency, KeyspaceId};
+
+/// The nodes poll their own records, such as tokens. That is not counted as traffic.
+const SYSTEM_READ: &str = "get_system";
 
 /// By what the requests of clients are told apart.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -96,6 +99,7 @@ impl RequestKind {
         let is_chunk = operation.keyspace.is_chunks();
         let name = match &operation.action {
             Action::Read { .. } if is_chunk => "get_chunk",
+            Action::Read { .. } if operation.keyspace == KeyspaceId::SYSTEM => SYSTEM_READ,
             Action::Read { .. } => "get",
             Action::Outcome => "outcome",
             Action::Write { .. } if is_chunk => "put_chunk",
@@ -180,6 +184,9 @@ impl Counters {
     }
 
     fn add(&mut self, kind: RequestKind, status: Status, after: Duration, times: u32) {
+        if kind.operation == SYSTEM_READ {
+            return;
+        }
         let counts = self.of(kind);
         match counts.statuses.iter_mut().find(|(seen, _)| *seen == status) {
             Some((_, count)) => *count += u64::from(times),
@@ -190,7 +197,9 @@ impl Counters {
 
     /// Counts the round trips of an operation.
     pub(crate) fn travelled(&mut self, kind: RequestKind, round_trips: u32) {
-        self.of(kind).round_trips += u64::from(round_trips);
+        if kind.operation != SYSTEM_READ {
+            self.of(kind).round_trips += u64::from(round_trips);
+        }
     }
 
     fn of(&mut self, kind: RequestKind) -> &mut RequestCounts {

@@ -6,8 +6,9 @@ use std::io::{self, IsTerminal};
 use dunlin_client::{
     Client, Consistency, KeyPrefix, KeyspaceSettings, KeyspaceStatus, Serial, Setting,
 };
+use dunlin_node::admin::Obstacles;
 use dunlin_protocol::forms::parse_duration_or_zero;
-use dunlin_protocol::{Forbidden, NodeList, Right, Status};
+use dunlin_protocol::{Forbidden, NodeList, Right, Status, Topology};
 use serde_json::{Value, json};
 
 use crate::cli::context::with_client;
@@ -245,12 +246,12 @@ pub(crate) async fn run(
             if !regional.is_empty() || plain.iter().any(|it| matches!(it, Setting::Replicas(_))) {
                 rule::note_shortfalls(&client.topology(), &name);
             }
-            warn_of_unreachable_nodes(client).await;
+            warn_of_unreachable_nodes(client, &name).await;
             let line = format!("altered the keyspace `{name}`");
             output.result(&line, [("keyspace", name.into())])
         }
         Keyspace::Rename { name, new_name } => {
-            let tokens = tokens_for(client, &new_name).await?;
+            let tokens = tokens_for(client, &new_name).await;
             client.rename_keyspace(&name, &new_name).await?;
             note_tokens(&tokens);
             if !client.records_former_names() {
@@ -258,7 +259,7 @@ pub(crate) async fn run(
                     "note: until `dunlin upgrade finish`, retries and locks do not follow a rename. Before another keyspace gets the name `{name}`, wait two minutes, and until the leases of its locks have expired"
                 ));
             }
-            warn_of_unreachable_nodes(client).await;
+            warn_of_unreachable_nodes(client, &new_name).await;
             let line = format!("renamed the keyspace `{name}` to `{new_name}`");
             output.result(&line, [("keyspace", new_name.into())])
         }
@@ -269,7 +270,8 @@ pub(crate) async fn run(
                 Failure::new(Status::Forbidden, message)
             };
             client.rights().check(&name, Right::Read).map_err(refusal)?;
-            show(&client.keyspaces().await?, &name, output)
+            let keyspaces = client.keyspaces().await?;
+show(&keyspaces, &name, moving_partitions(&client.topology(), &name), output)
         }
         Keyspace::Drop { name, yes } => drop(common, client, &name, yes, output).await,
     })
@@ -288,7 +290,7 @@ async fn create(
         return Err(Failure::new(Status::PreconditionFailed, message));
     }
     rule::check_home(&topology, &settings.extended.regions)?;
-    let tokens = tokens_for(client, name).await?;
+    let tokens = tokens_for(client, name).await;
     let client = &client.in_keyspace(name).pinned();
     client.create_keyspace_with(name, settings).await?;
     note_wan_writes(client, name);
@@ -314,7 +316,13 @@ fn note_wan_writes(client: &Client, name: &str) {
     }
 }
 
-fn note_tokens(tokens: &[String]) {
+/// An outage of `system` must not block keyspace changes.
+fn note_tokens(tokens: &Result<Vec<String>, Failure>) {
+    let Ok(tokens) = tokens else {
+        return say(
+            "warning: cannot check whether existing tokens have rights for this name. Run `dunlin token list` later",
+        );
+    };
     if !tokens.is_empty() {
         say(&format!(
             "note: existing tokens have rights for this name: {}. `dunlin token revoke` revokes them",
@@ -323,8 +331,8 @@ fn note_tokens(tokens: &[String]) {
     }
 }
 
-/// Names the nodes that cannot have heard of new settings.
-async fn warn_of_unreachable_nodes(client: &Client) {
+/// Names the nodes that cannot have heard of new settings, and what they block.
+async fn warn_of_unreachable_nodes(client: &Client, name: &str) {
     let members = client.status().await.map(|status| status.members);
     let away = members.iter().flatten().filter(|member| !member.alive);
     let away: BTreeSet<_> = away.map(|member| member.node).collect();
@@ -334,6 +342,30 @@ async fn warn_of_unreachable_nodes(client: &Client) {
             NodeList(&away)
         ));
     }
+    let topology = client.topology();
+    if moving_partitions(&topology, name) > 0 {
+        let mut obstacles = Obstacles::of(&topology, |node| !away.contains(&node)).lasting();
+        obstacles.drops.clear();
+        obstacles
+            .shortages
+            .retain(|it| it.keyspaces.iter().any(|it| it == name));
+        for obstacle in obstacles.sentences() {
+            say(&format!(
+                "warning: the previous replicas and home are needed until rebalancing ends, but {obstacle}"
+            ));
+        }
+    }
+}
+
+fn moving_partitions(topology: &Topology, name: &str) -> usize {
+    topology.keyspace_named(name).map_or(0, |keyspace| {
+        let assignment = &topology.assignments[usize::from(keyspace.assignment)];
+        assignment
+            .partitions
+            .iter()
+            .filter(|it| it.new.is_some())
+            .count()
+    })
 }
 
 /// Returns the tokens that have a right for this name, because an earlier keyspace had it.
@@ -362,17 +394,28 @@ fn list(keyspaces: &[KeyspaceStatus], output: &mut Output) -> Result<(), Failure
     output.table(head, &rows.collect::<Vec<_>>())
 }
 
-fn show(keyspaces: &[KeyspaceStatus], name: &str, output: &mut Output) -> Result<(), Failure> {
+fn show(
+    keyspaces: &[KeyspaceStatus],
+    name: &str,
+    moving: usize,
+    output: &mut Output,
+) -> Result<(), Failure> {
     let Some(status) = keyspaces.iter().find(|it| it.keyspace.name == name) else {
         let message = format!("there is no keyspace `{name}`: `dunlin keyspace list` shows them");
         return Err(Failure::new(Status::UnknownKeyspace, message));
     };
-    if let (true, Value::Object(facts)) = (output.is_json(), to_json(status)) {
+    if let (true, Value::Object(mut facts)) = (output.is_json(), to_json(status)) {
+        facts.insert("moving_partitions".to_owned(), moving.into());
         return output.object(done("").into_iter().chain(facts).collect());
     }
     let kept = status.keep_deleted.map(|it| it.as_millis() as u64);
     let kept = kept.map(|millis| (&"KEEP DELETED", human_time(millis)));
-    let mut lines = HEAD.iter().zip(row(status)).chain(kept);
+    let left = format!(
+        "{} left. Until then, the previous replicas and home are needed",
+        counted(moving as u64, "partition")
+    );
+    let moving = (moving > 0).then_some((&"REBALANCING", left));
+    let mut lines = HEAD.iter().zip(row(status)).chain(kept).chain(moving);
     lines.try_for_each(|(head, cell)| output.line(format!("{:14}{cell}", head.to_lowercase())))
 }
 

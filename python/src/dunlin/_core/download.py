@@ -53,7 +53,7 @@ class Download:
             request.headers = {"if-match": f'"{self.version}"', "range": f"bytes={self.position}-"}
         answer = await self._scope.read(request, self._key)
         self._stream, self._node = answer.stream, answer.node
-        if not (answer.has_version() or answer.stream.is_mock):
+        if not answer.is_value():
             await self.close()
             raise error_of("BAD_FRAME", "the response is not from a Dunlin node: it has no version")
         if self.position and answer.stream.status != 206:

@@ -19,7 +19,7 @@ from ..errors import error_of
 from . import forms
 from .clock import Clock
 from .io import Broken, Io, Message, NotSent, Source, Stream
-from .pin import Pin
+from .pin import HEADER, Pin
 from .process import PerProcess
 from .session import Session
 
@@ -97,6 +97,10 @@ class Answer:
 
     def has_version(self) -> bool:
         return self.is_version(forms.version_in(self.headers))
+
+    def is_value(self) -> bool:
+        """Whether a read's response is a node's. A proxy may have removed its `ETag`."""
+        return HEADER in self.headers or self.stream.is_mock or self.has_version()
 
     def json(self) -> Any:
         try:

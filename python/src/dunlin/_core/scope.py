@@ -82,7 +82,7 @@ class Scope:
 
     async def find(self, key: str, level: Level | None) -> Answer | None:
         request, end = self.reading(key, level), self.link.io.now() + self.timeout
-        request.is_whole = lambda answer: answer.has_version() or answer.stream.is_mock
+        request.is_whole = Answer.is_value
         while True:
             try:
                 answer = await self.read(request, key)
@@ -94,7 +94,7 @@ class Scope:
             # An HTTP/1.0 proxy has dropped the length, so only a node can rule out truncation.
             if (stored := await self.describe(key, level)) is None:
                 return None
-            is_same = stored.get("version") == forms.version_in(answer.headers)
+            is_same = forms.version_in(answer.headers) in (stored.get("version"), "")
             if is_same and stored.get("value_len") == len(answer.body):
                 return answer
             if self.link.io.now() >= end:

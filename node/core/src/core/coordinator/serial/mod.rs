@@ -67,7 +67,10 @@ impl Coordinator {
             // node has handed the operation over, it knows whether that was tried, and continues.
             let (need, alive) = quorums.count_quorum(alive);
             let failure = Failure::Unavailable { need, alive };
-            let outcome = reply::of_failure(failure, flight.operation.action.is_write());
+            let mut outcome = reply::of_failure(failure, flight.operation.action.is_write());
+            if matches!(flight.machine, Machine::Write(_)) {
+                outcome.message.insert_str(0, "the key is serial, so ");
+            }
             self.answer(number, outcome, cx);
             return self.set_timer(number, cx);
         }
