@@ -198,11 +198,18 @@ impl Core {
         member: (BatchItem, oneshot::Sender<ItemAttempt>),
     ) -> Option<()> {
         let is_write = member.0.action.is_write();
+        // Few nodes get a batch in one piece. With all gets in it, they and the client would take
+        // turns being idle.
+        let capacity = if is_write || topology.members.len() > 3 {
+            lane.capacity
+        } else {
+            (lane.in_flight.load(Ordering::SeqCst) / 2).clamp(2 * BUSY, lane.capacity)
+        };
         let is_alike = |it: &&mut OpenBatch| {
             (it.keyspace, it.options) == (keyspace, options)
                 && Arc::ptr_eq(&it.topology, topology)
                 && it.members[0].0.action.is_write() == is_write
-                && it.members.len() < lane.capacity
+                && it.members.len() < capacity
         };
         let mut open = lock(&self.auto_batches.open);
         for batch in open.iter().rev().filter_map(Weak::upgrade) {
