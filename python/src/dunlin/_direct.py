@@ -259,6 +259,10 @@ class Idle(Generic[C]):
             connection.close()
 
     def give_back(self, base: str, tls: ssl.SSLContext, used: C, response: Response | None) -> None:
+        for idle in list(self._nodes.values()):
+            with suppress(IndexError):
+                while idle and idle[0][2] < time.monotonic():
+                    idle.pop(0)[0].close()
         idle = self._nodes[base]
         if response and response.keeps_alive and len(idle) < MAX_IDLE and not self._is_closed:
             idle.append((used, tls, time.monotonic() + IDLE_SECONDS))

@@ -176,7 +176,7 @@ impl Plan {
             if self.id.is_some() {
                 // It is decided that this id never takes effect.
                 let message = "another client changed the key meanwhile: send the write again \
-                               with a new Idempotency-Key";
+                               with a new Idempotency-Key or write id";
                 return Err(Problem::of(Status::NotApplied, message));
             }
         }

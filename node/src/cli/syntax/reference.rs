@@ -44,7 +44,7 @@ const VARIABLES: &[(&str, &str)] = &[
     ),
     (
         "DUNLIN_URL",
-        "The nodes' HTTP addresses, separated by commas. `dunlin chaos run` sets it for its command, and the Python client reads it",
+        "The nodes' HTTP addresses, separated by commas. `dunlin chaos run` sets it for its command, and the HTTP clients read it",
     ),
     (
         "DUNLIN_CHAOS_URL",

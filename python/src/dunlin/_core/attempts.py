@@ -23,7 +23,7 @@ _FIRST_URGENT = 2.0
 # These errors reveal the state of a key, so they pin the call to its keyspace like a success.
 _STATES_OF_KEYS = ("NOT_FOUND", "PRECONDITION_FAILED", "NOT_A_NUMBER")
 # `hello` is retried after these statuses. Any other means that the route is not served.
-_OUTAGES = (None, 408, 429, 499, 502, 503, 504)
+_OUTAGES = {None, 408, 429, 499, 500, *range(502, 600)}
 
 
 def interrupted(code: str, cause: Exception) -> DunlinError:
@@ -81,6 +81,9 @@ class Attempts:
                 if was_current and attributes.needs_plain_headers(failed.error):
                     self._link.is_current, step = False, Next.REPEAT
             if step is Next.FAIL or not await self.go_on():
+                return None
+            # So short an attempt could only turn a refusal into doubt.
+            if trial.doubt is None and self._left < min(0.1, self._timeout / 20):
                 return None
             if not isinstance(request.body, bytes) and not await request.body.rewind():
                 return None
