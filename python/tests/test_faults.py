@@ -221,7 +221,7 @@ def test_a_region_outage_is_reported_as_it_is() -> None:
         cluster.run("node", "wait")
         cluster.run("token", "list")
         for node in cluster.nodes:
-            assert "dunlin_requests_total{" not in HTTP.get(f"{node.url}/metrics").text
+            assert 'operation="get' not in HTTP.get(f"{node.url}/metrics").text
         cluster.faults.kill(1)
 
         def warnings(command: str) -> str:

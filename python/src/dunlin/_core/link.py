@@ -96,7 +96,10 @@ class Answer:
         return bool(text and (self.stream.is_mock or _VERSION.match(text)))
 
     def has_version(self) -> bool:
-        return self.is_version(forms.version_in(self.headers))
+        """A fake node may make up its `ETag`, but a web page is no value."""
+        version = forms.version_in(self.headers)
+        is_page = self.headers.get("content-type", "").startswith("text/html")
+        return self.is_version(version) if is_page else bool(version)
 
     def is_value(self) -> bool:
         """Whether a read's response is a node's. A proxy may have removed its `ETag`."""
