@@ -227,6 +227,14 @@ impl Proposer {
             return;
         }
         let open = deciding.without(self.tally.answered()).len();
+        // The next round will be refused too, and so cannot withdraw the proposal. Only the
+        // remaining answers can make the failure definite.
+        if open > 0
+            && self.tally.is_blocked(&self.quorums)
+            && self.tally.status().is_some_and(concerns_one)
+        {
+            return;
+        }
         if accepted + open == deciding.len() || open > 0 && self.needs_certainty() {
             let usual = self.fast_round_trip.max(cx.now.tick.since(sent_at));
             let slack = usual.clamp(MIN_SLACK, MAX_SLACK).max(usual / 16);

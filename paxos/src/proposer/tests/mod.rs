@@ -297,6 +297,22 @@ fn refusals() {
 }
 
 #[test]
+fn full_disks_refuse_a_fast_round_definitely() {
+    let mut script = Script::new(put());
+    script.proposer.allow_fast_round(0, Default::default());
+    let mut script = script.start();
+    script.reply(0, RegisterReply::View(View::absent()));
+    let fast = script.proposer.round;
+    for replica in 0..3 {
+        let (status, seen) = (Status::DiskFull, Stamp::ZERO);
+        script.answer_in(fast, replica, Answer::Refused { status, seen });
+    }
+    let mut script = script.promised();
+    (0..3).for_each(|replica| script.refuse(replica, Status::DiskFull));
+    assert_eq!(script.ending(), refused(Status::DiskFull, 0, false));
+}
+
+#[test]
 fn clocks() {
     let mut script = Script::new(put());
     script.clock.confirm(false);
