@@ -179,8 +179,9 @@ pub use dunlin_protocol::{
 };
 
 pub use dunlin_protocol::{
-    Consistency, DefaultLevels, ExtendedSettings, KeyspaceSettings, ParseConsistencyError,
-    RegionAnswers, RegionSettings, RegionalReceipt, Replication, Serial,
+    Consistency, DefaultLevels, ExtendedSettings, Failover, KeyspaceSettings,
+    ParseConsistencyError, RegionAnswers, RegionOutage, RegionSettings, RegionalReceipt,
+    Replication, Serial, availability::Survival,
 };
 pub use dunlin_protocol::{ParseTraceError, Retry, TraceParent};
 

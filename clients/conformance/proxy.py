@@ -105,7 +105,7 @@ def json_response(fields: object) -> bytes:
 
 
 def problem(status: int, code: str, **fields: object) -> bytes:
-    """Returns an error. Only with `in_doubt` does it look like that of a current node."""
+    """Returns an error. Only with `in_doubt` does it look like a current node's error."""
     body = json.dumps({"status": status, "code": code, "detail": code, **fields})
     return response(status, "Content-Type: application/problem+json", body=body)
 

@@ -70,7 +70,7 @@ func (c *Client) Lock(ctx context.Context, name string, options LockOptions) (*L
 	}
 }
 
-// Token returns the fencing token, which sorts after those of all earlier holders.
+// Token returns the fencing token, which sorts after all earlier holders' tokens.
 func (l *Lock) Token() string { return l.token }
 
 // Context ends when the lock is lost or released, or the client is closed. After a loss,

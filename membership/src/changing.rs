@@ -1,6 +1,7 @@
 //! [`next_topology`]: what the topology becomes when something changes (docs/protocol.md 1.9, 2.4).
 
 mod chore;
+mod failover;
 mod invariants;
 mod recovery;
 mod region;
@@ -17,11 +18,12 @@ use crate::founding::{FoundingError, check_member};
 use crate::keepers::choose_keepers;
 use crate::keyspaces::{self, KeyspaceError};
 use crate::proposal::ProposalError;
-use crate::replication;
+use crate::replication::{self, Candidates};
 use crate::shortage::can_renew;
 use crate::topology_codec::{MAX_TOPOLOGY_BYTES, encode_topology};
 
 pub use self::chore::{Chore, give_up_damaged};
+pub use self::failover::change_region;
 use self::invariants::debug_assert_follows;
 use self::recovery::give_up;
 pub use self::recovery::{follows_imposition, impose, is_void};
@@ -60,6 +62,19 @@ pub enum ChangeError {
         /// The name of the keyspace.
         keyspace: String,
     },
+    /// The change needs a region that has been failed over.
+    #[error(
+        "the region {0:?} is suspended after a failover: run `dunlin region restore` first, or `dunlin region remove` if it is permanently lost"
+    )]
+    Suspended(String),
+    /// A keyspace that should survive any region needs this one.
+    #[error(
+        "`--survive region` is impossible, because the region {0:?} would hold half of the votes or more. It needs replicas in three regions and no home. The third can be a witness: `dunlin node invite --region NAME --weight 0`"
+    )]
+    Essential(String),
+    /// The cluster is not in the state for which a failover or restore was planned.
+    #[error("{0}: run the command again")]
+    Outdated(String),
     /// There is no assignment of partitions to these members.
     #[error(transparent)]
     Proposal(#[from] ProposalError),
@@ -79,6 +94,7 @@ impl ChangeError {
     pub fn status(&self) -> Status {
         match self {
             Self::Keyspace(error) => error.status(),
+            Self::Outdated(_) => Status::PreconditionFailed,
             _ => Status::InvalidArgument,
         }
     }
@@ -157,6 +173,7 @@ fn follow(
     edit(&mut next)?;
     keyspaces::clear_drops(&mut next);
     remove_idle(&mut next);
+    failover::conclude(topology, &mut next)?;
     let is_same = (&next.members, &next.newcomers) == (&topology.members, &topology.newcomers)
         && (&next.assignments, &next.keepers) == (&topology.assignments, &topology.keepers)
         && next.keyspaces == topology.keyspaces;
@@ -264,12 +281,18 @@ fn leave(next: &mut Topology, node: NodeId) -> Result<(), ChangeError> {
 
 /// Names the members that shall hold each partition now.
 fn retarget(next: &mut Topology) -> Result<(), ChangeError> {
-    let staying: Vec<Member> = next.staying().cloned().collect();
+    let candidates = Candidates::of(next);
     for assignment in next.assignments.iter_mut().filter(|a| !a.is_dropped()) {
-        replication::retarget(assignment, next.partitioning, next.epoch, &staying, false)?;
+        replication::retarget(
+            assignment,
+            next.partitioning,
+            next.epoch,
+            &candidates,
+            false,
+        )?;
     }
     let present: Vec<NodeId> = next.keepers.target().iter().map(|h| h.node).collect();
-    let keepers = choose_keepers(&staying, &present);
+    let keepers = choose_keepers(&candidates.active, &present);
     if keepers.iter().collect::<BTreeSet<_>>() != present.iter().collect() {
         next.keepers.retarget(next.epoch, &keepers, &[]);
     }

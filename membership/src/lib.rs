@@ -35,11 +35,12 @@ mod roll_call;
 mod shortage;
 mod swim;
 mod topology_codec;
+mod witness;
 
 pub use bootstrap::{Bootstrap, Encounter};
 pub use changing::{
-    ChangeError, Chore, follows_imposition, give_up_damaged, impose, is_void, leave_region,
-    next_topology, next_topology_with, rename_keyspace, without_region,
+    ChangeError, Chore, change_region, follows_imposition, give_up_damaged, impose, is_void,
+    leave_region, next_topology, next_topology_with, rename_keyspace, without_region,
 };
 pub use dunlin_protocol::abridge;
 pub use first_format::decode_first_format;
@@ -60,3 +61,4 @@ pub use topology_codec::{
     MAX_TOPOLOGY_BYTES, TopologyError, decode_extended, decode_topology, encode_extended,
     encode_topology,
 };
+pub use witness::system_awaits_witness;

@@ -31,8 +31,8 @@ impl Losses {
         let mut losses = Self {
             keepers: !topology.keepers.has_quorum(&is_there),
             clocks: {
-                let left = topology.staying().filter(|member| is_there(member.id));
-                left.count() <= topology.staying().count() / 2
+                let left = topology.active().filter(|member| is_there(member.id));
+                left.count() <= topology.active().count() / 2
             },
             ..Self::default()
         };

@@ -11,6 +11,7 @@ use dunlin_protocol::{
 use crate::changing::ChangeError;
 use crate::keyspaces::KeyspaceError;
 use crate::proposal::{ProposalError, propose_in_regions};
+use crate::witness;
 
 /// The number of a keyspace's replicas, and their regions.
 pub(crate) type Rule = (u8, Replication);
@@ -29,11 +30,22 @@ pub(crate) fn rule_with(
     if number.is_some() && regional.regions.is_some() {
         return Err(KeyspaceError::NumberAndRegions.into());
     }
+    let spreads = regional.survives_region && regional.regions.is_none();
+    if spreads && before.serial != Serial::Off {
+        before.serial = Serial::Global;
+    }
+    let number = number.or(spreads.then_some(witness::REPLICAS));
     if number.is_some() {
         before.regions.clear();
+        before.survives_region = false;
     }
-    let replication = regional.of(&before);
-    let staying = topology.staying().filter(|member| member.weight > 0);
+    let mut replication = regional.of(&before);
+    if let Some(failover) = &mut replication.failover {
+        failover.was_home &= regional.serial.is_none();
+    }
+    let staying = topology
+        .staying()
+        .filter(|it| it.weight > 0 || replication.survives_region);
     let known: BTreeSet<&String> = staying.map(|member| &member.region).collect();
     // A region that has lost its members may stay in the rule, so that the rest can be altered.
     let is_new =
@@ -64,6 +76,22 @@ pub(crate) fn rule_with(
     Ok((factor, replication))
 }
 
+/// The members that may get replicas, in the order of their ids.
+pub(crate) struct Candidates {
+    staying: Vec<Member>,
+    /// Those outside the suspended region.
+    pub(crate) active: Vec<Member>,
+}
+
+impl Candidates {
+    pub(crate) fn of(topology: &Topology) -> Self {
+        Self {
+            staying: topology.staying().cloned().collect(),
+            active: topology.active().cloned().collect(),
+        }
+    }
+}
+
 /// Names the members that shall hold each partition of an assignment. An assignment without
 /// partitions gets its first replicas. Partitions whose replicas stay keep their number, unless
 /// `renumbers`.
@@ -71,20 +99,29 @@ pub(crate) fn retarget(
     assignment: &mut Assignment,
     partitioning: Partitioning,
     epoch: Epoch,
-    staying: &[Member],
+    candidates: &Candidates,
     renumbers: bool,
 ) -> Result<(), ProposalError> {
+    let mut staying = match assignment.suspension() {
+        Some(_) => candidates.active.clone(),
+        None => candidates.staying.clone(),
+    };
     let Assignment {
         factor,
         partitions,
         replication,
     } = assignment;
+    let mut factor = *factor;
+    if replication.survives_region && staying.iter().any(|it| it.weight > 0) {
+        witness::enlist(&mut staying);
+        factor = witness::spreadable(&staying, factor).unwrap_or(factor);
+    }
     let target = |replicas: &Replicas| replicas.target().iter().map(|it| it.node).collect();
     let present: Vec<Vec<NodeId>> = partitions.iter().map(target).collect();
     let lists = propose_in_regions(
         partitioning,
-        staying,
-        *factor,
+        &staying,
+        factor,
         &replication.regions,
         &present,
     )?;
@@ -121,10 +158,19 @@ pub(crate) fn retarget(
 /// Checks that a member may be given another region. The majorities of a region would otherwise
 /// change without a copy.
 pub(crate) fn check_new_region(topology: &Topology, node: NodeId) -> Result<(), ChangeError> {
+    if let Some(it) = topology
+        .suspension()
+        .filter(|it| topology.is_in(node, &it.region))
+    {
+        return Err(ChangeError::Suspended(it.region.clone()));
+    }
     let holds = |keyspace: &&dunlin_protocol::Keyspace| {
         let assignment = &topology.assignments[usize::from(keyspace.assignment)];
         let mut nodes = assignment.partitions.iter().flat_map(Replicas::nodes);
-        assignment.is_regional() && nodes.any(|holder| holder == node)
+        let rule = &assignment.replication;
+        let is_spread =
+            rule.survives_region && rule.regions.is_empty() && rule.serial == Serial::Global;
+        assignment.is_regional() && !is_spread && nodes.any(|holder| holder == node)
     };
     match topology.live_keyspaces().find(holds) {
         Some(keyspace) => Err(ChangeError::BoundToRegion {

@@ -73,6 +73,8 @@ pub enum Canary {
     RefusalLeavesProposal,
     /// A front end gives each copy of a plain write its own stamp.
     ResendGetsNewId,
+    /// A restored region keeps the records of its abandoned replicas.
+    OldHomeReturns,
     /// Clients and nodes take on every request, however long it has to wait.
     NothingIsShed,
     /// A node reports nothing wrong while its disk hangs.
@@ -117,6 +119,7 @@ impl Canary {
         Self::RecoveryDropsFastWrite,
         Self::RefusalLeavesProposal,
         Self::ResendGetsNewId,
+        Self::OldHomeReturns,
         Self::NothingIsShed,
         Self::HungDiskIsHealthy,
         Self::SickNodeVouches,

@@ -348,6 +348,8 @@ impl ClientRequest {
             Self::Pace(_) => Opcode::ClientPace,
             Self::Hot(_) => Opcode::ClientHot,
             Self::Batch(_) => Opcode::ClientBatch,
+            Self::Abandoned(_) => Opcode::ClientAbandoned,
+            Self::ChangeRegion(..) => Opcode::ClientChangeRegion,
             Self::ReplicaScan(_) => Opcode::ClientReplicaScan,
             Self::OperateAt(..) => Opcode::ClientOperateAt,
             Self::ScanAt(..) => Opcode::ClientScanAt,
@@ -387,7 +389,8 @@ impl ClientRequest {
             Self::Recovery(after) => encode_body(out, after),
             Self::Drain(is_drained) => encode_body(out, is_drained),
             Self::Upgrade(step) => encode_body(out, step),
-            Self::ReplicaScan(scan) => encode_body(out, scan),
+            Self::ChangeRegion(change, epoch) => encode_body(out, &(change, epoch)),
+            Self::ReplicaScan(scan) | Self::Abandoned(scan) => encode_body(out, scan),
             Self::OperateAt(operation, terms) => encode_operation(out, operation, Some(terms)),
             Self::ScanAt(scan, consistency) => encode_body(out, &(scan, consistency)),
             Self::ScanSorted(scan, at, direction) | Self::ScanAttributes(scan, at, direction) => {
@@ -440,6 +443,9 @@ impl ClientRequest {
             Opcode::ClientAutoRemove => empty(frame).map(|()| Self::AutoRemove),
             Opcode::ClientSetAutoRemove => decode_body(opcode, &frame.body)
                 .map(|(millis, epoch)| Self::SetAutoRemove(millis, epoch)),
+            Opcode::ClientAbandoned => decode_body(opcode, &frame.body).map(Self::Abandoned),
+            Opcode::ClientChangeRegion => decode_body(opcode, &frame.body)
+                .map(|(change, epoch)| Self::ChangeRegion(change, epoch)),
             Opcode::ClientReplicaScan => decode_body(opcode, &frame.body).map(Self::ReplicaScan),
             Opcode::ClientOperateAt => compact::decode(frame, |(operation, terms)| {
                 Self::OperateAt(operation, terms)

@@ -99,5 +99,6 @@ pub use topology::{
 };
 pub use topology::{DefaultLevels, ExtendedSettings, FormerName, KeyspaceSettings};
 pub use topology::{Extended, Extension, NeedsFinish, RegionSettings, Replication, Serial};
+pub use topology::{Failover, RegionOutage};
 pub use trace_parent::{ParseTraceError, TraceParent};
 pub use version::Version;

@@ -68,6 +68,8 @@ impl Version {
     /// The first version with [`RecoveryStatus`](crate::message::RecoveryStatus), and in which a
     /// salvage makes quorums [need all replicas](crate::Replicas::need_all).
     pub const RECOVERY: Self = Self(4);
+    /// The version that brought [`Failover`](crate::Failover), and replicas on witnesses.
+    pub const FAILOVER: Self = Self(4);
     /// The version that brought [`Notice`](crate::message::Notice), and the requests that report an
     /// overload, charge a quota, and ask for other tenants.
     pub const OVERLOAD: Self = Self(4);

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use dunlin_protocol::availability::Survival;
 use dunlin_protocol::message::{ClientRequest, ReplyBody};
 use dunlin_protocol::{Change, Epoch, Keyspace, KeyspaceId, Setting, Size, Status, Topology};
 use dunlin_protocol::{
@@ -44,6 +45,8 @@ pub struct KeyspaceStatus {
     pub read_level: Consistency,
     /// The default consistency of writes.
     pub write_level: Consistency,
+    /// Which failures it survives.
+    pub survives: Survival,
 }
 
 /// Administration of keyspaces. `dunlin keyspace` does the same.
@@ -265,7 +268,14 @@ impl Client {
         let readable = topology
             .live_keyspaces()
             .filter(|it| rights.can_read(&it.name));
+        let survivals = Vec::from_iter(
+            topology
+                .assignments
+                .iter()
+                .map(|it| Survival::of(&topology, it)),
+        );
         let keyspaces = readable.map(|keyspace| KeyspaceStatus {
+            survives: survivals[usize::from(keyspace.assignment)].clone(),
             keep_deleted: kept.get(&keyspace.id).copied().map(Duration::from_millis),
             read_level: self.default_levels(keyspace.id).read_in(keyspace),
             write_level: self.default_levels(keyspace.id).write_in(keyspace),
@@ -416,6 +426,10 @@ impl Client {
         }
         if extended.keep_deleted_millis.is_some() {
             self.require(Version::FEED, "`keep_deleted`").await?;
+        }
+        if extended.regions.survives_region {
+            self.require(Version::FAILOVER, "`--survive region`")
+                .await?;
         }
         // Version 2 needs a second change for `keep_deleted`.
         let mut first = settings.clone();

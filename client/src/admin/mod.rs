@@ -2,6 +2,7 @@
 
 pub(crate) mod auto_remove;
 pub(crate) mod comparison;
+mod failover;
 pub(crate) mod hot;
 pub(crate) mod inspection;
 pub(crate) mod keyspaces;

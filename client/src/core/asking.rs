@@ -115,6 +115,7 @@ impl Core {
             let is_change = matches!(
                 request,
                 ClientRequest::Change { .. }
+                    | ClientRequest::ChangeRegion(..)
                     | ClientRequest::ChangeRegions { .. }
                     | ClientRequest::EditKeyspace(..)
                     | ClientRequest::SetAutoRemove(..)

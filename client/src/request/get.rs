@@ -131,6 +131,21 @@ impl Get {
         let found = self.with_value().await?;
         Ok(found.map(|found| found.json()).transpose()?)
     }
+
+    /// Returns the key's version, also if it is deleted, and whether it has a value.
+    #[doc(hidden)]
+    pub async fn version(self) -> Result<(dunlin_protocol::Stamp, bool), Error> {
+        let answer = self
+            .draft
+            .send(Action::Read { value: false }, OpId::ZERO)
+            .await?;
+        match answer.outcome.status {
+            status @ (Status::Ok | Status::NotFound) => {
+                Ok((answer.outcome.version, status == Status::Ok))
+            }
+            _ => Err(answer.into()),
+        }
+    }
 }
 
 impl IntoFuture for Get {

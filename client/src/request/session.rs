@@ -80,7 +80,7 @@ impl Draft {
                 return written;
             }
         }
-        let message = "the idempotency key or write id is older than a write that the session has seen, and cannot replace it: unless this was a retry, check the client's clock and write again with a new key";
+        let message = "the idempotency key or write id is older than a write that the session has seen, and cannot replace it: unless this was a retry, check the client's clock and write again with a new one";
         Outcome::because(Status::OutcomeUnknown, message)
     }
 }

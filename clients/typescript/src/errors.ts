@@ -26,7 +26,7 @@ export function cancelled(signal: AbortSignal): DunlinError {
   return new DunlinError("CANCELLED", "the call was cancelled", { cause: signal.reason });
 }
 
-/** Wraps an error that did not come from this library, such as that of an upload's source. */
+/** Wraps an error that did not come from this library, such as from an upload's source. */
 export function asDunlinError(error: unknown): DunlinError {
   if (error instanceof DunlinError) return error;
   return new DunlinError("LOCAL", String(error), { cause: error });

@@ -154,7 +154,7 @@ export class Watch implements AsyncIterable<Change> {
     return entry && { type: name, ...entry };
   }
 
-  /** Reads a large value. The replica that sent its event may be ahead of those of a read. */
+  /** Reads a large value. The replica that sent its event may be ahead of a read's replicas. */
   async #fetch({ key, version }: Entry): Promise<Entry | null> {
     const entry = await get(this.#call(), key);
     if (entry && entry.version >= version) return entry;

@@ -81,7 +81,7 @@ impl Expiry {
     }
 
     /// Converts the time of a stored value.
-    pub(crate) fn of_time(expires_at: Millis) -> Self {
+    pub fn of_time(expires_at: Millis) -> Self {
         if expires_at.is_some() {
             Self::At(expires_at)
         } else {

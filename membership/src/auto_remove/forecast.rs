@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use dunlin_protocol::{Change, Holder, Member, NodeId, PartitionId, Replicas, Topology};
+use dunlin_protocol::{Change, Holder, Member, NodeId, PartitionId, Topology};
 
 use super::Obstacle;
 use crate::changing::{ChangeError, next_topology};
@@ -36,7 +36,7 @@ pub struct Transfer {
 }
 
 impl Forecast {
-    /// Plans the removal of `node` from a topology in which nothing moves.
+    /// Plans the removal of `node` from a topology in which only its own partitions move.
     pub fn of(present: &Topology, node: NodeId) -> Result<Self, Obstacle> {
         check_neighbours(present, node)?;
         let next = next_topology(present, &Change::Leave(node))?.ok_or(Obstacle::Rebalancing)?;
@@ -54,7 +54,13 @@ impl Forecast {
         for ((assignment, place), names) in groups {
             let partitions = &next.assignments[usize::from(place)].partitions;
             for (partition, replicas) in present.partitioning.all().zip(partitions) {
-                check_placement(present, replicas, &names)?;
+                let before = &present.assignments[usize::from(assignment)].partitions;
+                check_placement(
+                    present,
+                    before[usize::from(partition.0)].target(),
+                    replicas.target(),
+                    &names,
+                )?;
                 let from = replicas.voters().map(|it| it.node).find(|it| *it != node);
                 let new = replicas.nodes().filter(|it| replicas.is_copying(*it));
                 transfers.extend(new.filter_map(|to| {
@@ -96,12 +102,10 @@ fn check_neighbours(topology: &Topology, node: NodeId) -> Result<(), Obstacle> {
 /// Checks that the new replicas of a partition tolerate as much as the old ones.
 fn check_placement(
     topology: &Topology,
-    replicas: &Replicas,
+    old: &[Holder],
+    new: &[Holder],
     keyspaces: &[String],
 ) -> Result<(), Obstacle> {
-    let Some(new) = &replicas.new else {
-        return Ok(());
-    };
     for with_followers in [true, false] {
         let members = |holders: &[Holder]| {
             let counted = holders
@@ -109,7 +113,7 @@ fn check_placement(
                 .filter(|it| with_followers || !it.is_follower);
             Vec::from_iter(counted.filter_map(|it| topology.member(it.node)))
         };
-        let (old, new) = (members(&replicas.old), members(new));
+        let (old, new) = (members(old), members(new));
         if new.len() < old.len() {
             return Err(Obstacle::Replicas(name_keyspaces(keyspaces)));
         }

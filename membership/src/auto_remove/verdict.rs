@@ -24,10 +24,11 @@ pub fn candidate(
         ref several => return Err(Obstacle::SeveralDown(several.iter().copied().collect())),
     };
     let partitions = topology.assignments.iter().flat_map(|it| &it.partitions);
+    // A move that names the dead member may be waiting for it.
     if topology.staying().count() < topology.members.len()
         || partitions
             .chain([&topology.keepers])
-            .any(|it| it.new.is_some())
+            .any(|it| it.new.is_some() && it.nodes().all(|it| it != node))
     {
         return Err(Obstacle::Rebalancing);
     }

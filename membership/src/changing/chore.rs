@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use dunlin_protocol::{KeyspaceId, Moving, NodeId, Topology};
+use dunlin_protocol::{KeyspaceId, Moving, NodeId, RegionSettings, Setting, Topology};
 
 use super::{ChangeError, follow, replicas_of};
-use crate::keyspaces;
+use crate::{keyspaces, witness};
 
 /// A change of the topology that follows from what the deciding node has seen. Unlike a
 /// [`Change`](dunlin_protocol::Change), it is never sent.
@@ -25,6 +25,8 @@ pub enum Chore {
     /// Replicas are being salvaged, so quorums need all replicas until the partitions are copied.
     /// A placement that has needed all since after the number stays as it is.
     NeedAll(Vec<Moving>),
+    /// The keyspace `system` gets a replica on a witness.
+    EnlistWitness,
     /// An operator gives up damaged replicas that cannot heal. A replica that began after the
     /// number is a new one already. Deprecated: nodes salvage such replicas instead.
     GiveUpDamaged(Vec<(NodeId, Moving)>),
@@ -38,11 +40,22 @@ impl Chore {
                 Self::EndDrops(ids) => ids.iter().for_each(|id| keyspaces::end_drop(next, *id)),
                 Self::DoWithout { gone, partitions } => do_without(next, gone, partitions),
                 Self::NeedAll(partitions) => need_all(next, partitions),
+                Self::EnlistWitness => enlist_witness(next)?,
                 Self::GiveUpDamaged(damaged) => give_up_damaged(next, damaged),
             }
             Ok(())
         })
     }
+}
+
+fn enlist_witness(next: &mut Topology) -> Result<(), ChangeError> {
+    let system = next.keyspace(KeyspaceId::SYSTEM);
+    let Some(system) = system.filter(|_| witness::system_awaits_witness(next)) else {
+        return Ok(());
+    };
+    let replicas = Setting::Replicas(keyspaces::rule_of(next, system).0.max(witness::REPLICAS));
+    let regional = RegionSettings::default().survive_region();
+    keyspaces::alter(next, KeyspaceId::SYSTEM, &[replicas], &regional)
 }
 
 fn do_without(next: &mut Topology, gone: &[NodeId], partitions: &[Moving]) {
@@ -56,6 +69,7 @@ fn do_without(next: &mut Topology, gone: &[NodeId], partitions: &[Moving]) {
 }
 
 fn need_all(next: &mut Topology, partitions: &[Moving]) {
+    super::failover::forget_watermarks(next);
     let epoch = next.epoch;
     for moving in partitions {
         if let Some(replicas) = replicas_of(next, *moving)

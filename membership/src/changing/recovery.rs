@@ -27,6 +27,7 @@ pub(super) fn give_up(next: &mut Topology, gone: &[NodeId]) -> Result<(), Change
     for node in gone {
         leave(next, *node)?;
     }
+    super::failover::forget_watermarks(next);
     let epoch = next.epoch;
     let staying = next.staying().next().map(|member| member.id);
     for assignment in &mut next.assignments {

@@ -4,16 +4,24 @@ use crate::node_list::abridge;
 use crate::topology::{Keyspace, Topology};
 
 /// Returns a sentence for each region, or the whole cluster, that has fewer nodes than some of
-/// these keyspaces want replicas there.
+/// these keyspaces want replicas there, or that they have been failed over from.
 pub fn shortfalls(topology: &Topology, keyspaces: &[&Keyspace]) -> Vec<String> {
     let mut sentences = Vec::new();
     for group in by_assignment(keyspaces) {
         let assignment = &topology.assignments[usize::from(group[0].assignment)];
+        sentences.extend(
+            assignment
+                .replication
+                .failover
+                .as_ref()
+                .map(ToString::to_string),
+        );
         let regions = &assignment.replication.regions;
-        let anywhere = regions.is_empty().then_some((None, assignment.factor));
+        let survives = assignment.replication.survives_region;
+        let anywhere = (regions.is_empty() && !survives).then_some((None, assignment.factor));
         let regional = regions.iter().map(|(name, count)| (Some(name), *count));
         for (region, wanted) in regional.chain(anywhere) {
-            let holding = topology.staying().filter(|it| it.weight > 0);
+            let holding = topology.staying().filter(|it| it.weight > 0 || survives);
             let nodes = holding.filter(|it| region.is_none_or(|name| it.region == *name));
             let (nodes, wanted) = (nodes.count(), usize::from(wanted));
             if nodes >= wanted {
@@ -36,6 +44,8 @@ pub fn shortfalls(topology: &Topology, keyspaces: &[&Keyspace]) -> Vec<String> {
             ));
         }
     }
+    let mut said = std::collections::BTreeSet::new();
+    sentences.retain(|it| said.insert(it.clone()));
     sentences
 }
 

@@ -131,6 +131,11 @@ pub enum ClientRequest {
     /// Show a page of the node's own replica, or its digest. The node sets the deadline, and shows
     /// only the heads of records.
     ReplicaScan(ReplicaScan),
+    /// Show a page of the node's replicas that a failover has given up. Keys that the survivors are
+    /// known to have are omitted, except for an absent view of the page's last key.
+    Abandoned(ReplicaScan),
+    /// Fail a region over or restore it, in this epoch only.
+    ChangeRegion(super::RegionChange, Epoch),
     /// Carry out an operation on one key, with the terms of version 2.
     OperateAt(Operation, Terms),
     /// Show a page of keys at this consistency, which takes the place of the request's level.
@@ -242,6 +247,8 @@ impl ClientRequest {
             | Self::Recovery(_)
             | Self::Upgrade(_)
             | Self::ReplicaScan(_)
+            | Self::Abandoned(_)
+            | Self::ChangeRegion(..)
             | Self::EditKeyspace(..)
             | Self::ChangeRegions { .. } => Some((KeyspaceId::SYSTEM, Right::Admin)),
             Self::Change { change, .. } => Some(change.needs()),

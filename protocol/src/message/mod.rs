@@ -23,6 +23,7 @@ mod joining;
 mod origin;
 mod peer;
 mod recovery;
+mod region;
 mod repair;
 mod upgrade;
 
@@ -50,6 +51,7 @@ pub use peer::{
     RegisterCall, Relay, ReplicaPage, ReplicaScan,
 };
 pub use recovery::RecoveryStatus;
+pub use region::RegionChange;
 pub use repair::{
     AskChanges, AskRoots, AskSurvey, Changes, Cut, KeyspaceRepair, Load, Notice, RepairReply,
     RepairRequest, RepairStatus, Roots, Unit,
@@ -119,10 +121,12 @@ pub enum Opcode {
     ClientOverloaded = 0x5f,
     ClientCharge = 0x60,
     ClientNeighbors = 0x61,
+    ClientChangeRegion = 0x64,
+    ClientAbandoned = 0x65,
 }
 
 impl Opcode {
-    const ALL: [Self; 55] = [
+    const ALL: [Self; 57] = [
         Self::Hello,
         Self::Welcome,
         Self::Trace,
@@ -177,6 +181,8 @@ impl Opcode {
         Self::ClientOverloaded,
         Self::ClientCharge,
         Self::ClientNeighbors,
+        Self::ClientChangeRegion,
+        Self::ClientAbandoned,
         Self::PeerNotice,
     ];
 
@@ -229,6 +235,7 @@ impl Opcode {
             Self::ClientScanAttributes => Version::S3,
             Self::ClientConfigureKeyspace => Version::DEFAULT_LEVELS,
             Self::ClientFollow => Version::WITNESSES,
+            Self::ClientChangeRegion | Self::ClientAbandoned => Version::FAILOVER,
             Self::ClientRecovery => Version::RECOVERY,
             Self::ClientOverloaded
             | Self::ClientCharge

@@ -81,6 +81,11 @@ impl Extended {
         if self.extension.version < Version::RECOVERY && self.topology.is_being_salvaged() {
             return self.extension.require(Version::RECOVERY, "this salvage");
         }
+        let mut rules = self.topology.assignments.iter().map(|it| &it.replication);
+        if rules.any(|it| it.survives_region || it.failover.is_some()) {
+            self.extension
+                .require(Version::FAILOVER, "surviving a region")?;
+        }
         self.extension.validate()
     }
 }

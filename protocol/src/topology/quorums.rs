@@ -117,18 +117,34 @@ impl Quorums {
     #[must_use]
     pub fn of_new(self) -> Self {
         let [_, followers] = self.followers;
-        // Such a region may have writes only as pending proposals, which its reads now omit.
-        let stops = |region: &ReplicaSet| self.decided_in(*region) == [false, true];
-        let stopping = self.regions().filter(stops);
         Self {
             old: self.new,
             old_len: self.new.len(),
             lost: ReplicaSet::EMPTY,
             followers: [followers; 2],
-            each: stopping.fold(self.changing(), ReplicaSet::or),
+            each: self.changing().or(self.stopping()),
             is_half_enough: false,
             ..self
         }
+    }
+
+    /// Like [`of_new`](Self::of_new). Half of a changing region is enough, because it meets every
+    /// local majority, unless regions confirm writes on their own or one stops deciding alone.
+    #[must_use]
+    pub fn to_finish(self, has_local_writes: bool) -> Self {
+        Self {
+            is_half_enough: !has_local_writes && self.stopping().is_empty(),
+            ..self.of_new()
+        }
+    }
+
+    /// The replicas of the region that stops deciding alone. It may have writes only as pending
+    /// proposals, which its reads then omit.
+    fn stopping(&self) -> ReplicaSet {
+        let stops = |region: &ReplicaSet| self.decided_in(*region) == [false, true];
+        self.regions()
+            .filter(stops)
+            .fold(ReplicaSet::EMPTY, ReplicaSet::or)
     }
 
     /// The replicas of the regions in which the old and the new ones differ.

@@ -27,6 +27,12 @@ pub struct Replication {
     pub regions: BTreeMap<String, u8>,
     /// Which of them decide serial operations.
     pub serial: Serial,
+    /// Whether no region may hold half of the replicas. Witnesses then hold some too.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub survives_region: bool,
+    /// The failover that has not ended yet.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub failover: Option<super::Failover>,
 }
 
 /// The settings of a keyspace that concern regions. What is `None` stays as it is.
@@ -37,12 +43,15 @@ pub struct RegionSettings {
     pub regions: Option<BTreeMap<String, u8>>,
     /// Which replicas decide serial operations.
     pub serial: Option<Serial>,
+    /// See [`survive_region`](Self::survive_region).
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub survives_region: bool,
 }
 
 impl Replication {
     /// Whether it says nothing that version 1 lacks.
     pub fn is_default(&self) -> bool {
-        self.regions.is_empty() && self.serial == Serial::Global
+        *self == Self::default()
     }
 }
 
@@ -63,9 +72,18 @@ impl RegionSettings {
         self
     }
 
+    /// Keeps quorums available during the outage of any region, with a full replica on a witness
+    /// if necessary. Unless the same change sets the replicas, five are spread over all regions.
+    /// A later change of the replicas without this setting turns it off.
+    #[must_use]
+    pub fn survive_region(mut self) -> Self {
+        self.survives_region = true;
+        self
+    }
+
     /// Whether it changes nothing.
     pub fn is_empty(&self) -> bool {
-        self.regions.is_none() && self.serial.is_none()
+        *self == Self::default()
     }
 
     /// Returns what becomes of a keyspace's replication.
@@ -73,7 +91,13 @@ impl RegionSettings {
         let mut regions = self.regions.as_ref().unwrap_or(&before.regions).clone();
         regions.retain(|_, replicas| *replicas > 0);
         let serial = self.serial.as_ref().unwrap_or(&before.serial).clone();
-        Replication { regions, serial }
+        Replication {
+            regions,
+            serial,
+            survives_region: self.survives_region
+                || before.survives_region && self.regions.is_none(),
+            failover: before.failover.clone(),
+        }
     }
 }
 

@@ -41,6 +41,7 @@ fn catchers(canary: Canary) -> &'static [Invariant] {
         Canary::RecoverEvictsStrangers => &[Invariant::RecoverIsRight],
         Canary::RefusalLeavesProposal => &[Invariant::RefusalsHold],
         Canary::ResendGetsNewId => &[Invariant::Linearizable],
+        Canary::OldHomeReturns => &[Invariant::OldHomeStaysOut],
         Canary::ChunksStayRotten => &[Invariant::AllIsWell],
         Canary::ClockStepIsAdopted => &[Invariant::TimeHolds],
         Canary::RemovalTrustsOneView => &[Invariant::RemovalsAreJustified],
@@ -75,6 +76,7 @@ pub(super) fn only(canary: Canary) -> Option<&'static [Part]> {
             &[Part::Plain, Part::Serial, Part::Partitions, Part::Crashes]
         }
         Canary::ResendGetsNewId => &[Part::Plain, Part::Resends],
+        Canary::OldHomeReturns => &[Part::Serial, Part::Failover],
         Canary::NothingIsShed => &[Part::Plain, Part::Overload],
         Canary::HungDiskIsHealthy | Canary::SickNodeVouches => &[Part::Plain, Part::SickNode],
         _ => return None,

@@ -18,6 +18,7 @@ pub(super) const REBUILT: &str = "auto-remove rebuilds the replicas of a node th
 pub(super) const PREFIX_DELETED: &str = "a delete by prefix removes several keys";
 pub(super) const REBUILT_AGAIN: &str = "auto-remove takes a second node";
 pub(super) const REBUILT_IN_REGIONS: &str = "auto-remove takes a node of one of several regions";
+pub(super) const SPLIT_BRAIN: &str = "an old home acknowledges a write after its failover";
 pub(super) const SECOND_PAGE: &str = "a scan goes on after its first page";
 
 /// A mark that the simulator sees: its name, and whether it was reached.
@@ -159,6 +160,7 @@ pub fn all() -> BTreeSet<String> {
         REBUILT_IN_REGIONS,
         PREFIX_DELETED,
         SECOND_PAGE,
+        SPLIT_BRAIN,
     ]
     .into_iter();
     names

@@ -58,6 +58,8 @@ pub(super) enum Invariant {
     SicknessCounts,
     /// Two seconds after an overload, requests succeed.
     OverloadEnds,
+    /// What only an old home has acknowledged is exported, and never returns.
+    OldHomeStaysOut,
 }
 
 impl Invariant {
@@ -90,6 +92,7 @@ impl Invariant {
             Self::RecoverIsRight => "recover does the wrong thing",
             Self::SicknessCounts => "a sick node misleads or obstructs the operator",
             Self::OverloadEnds => "requests still fail after an overload",
+            Self::OldHomeStaysOut => "an old home's write returns, or is not exported",
             Self::DeadNodesGo => "a dead node is not removed",
         }
     }

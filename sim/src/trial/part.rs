@@ -110,6 +110,8 @@ parts! {
     Overload = "overload",
     /// Writes with write ids, which a proxy sends twice.
     Resends = "resends",
+    /// A region is failed over while it is down or only cut off, and is then restored.
+    Failover = "failover",
 }
 
 /// A set of parts.

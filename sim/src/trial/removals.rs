@@ -148,7 +148,11 @@ pub(super) fn need_for(topology: &Topology, node: NodeId, removed: usize) -> Opt
     for keyspace in topology.live_keyspaces() {
         let assignment = &topology.assignments[usize::from(keyspace.assignment)];
         let rule = &assignment.replication;
-        if assignment.partitions.iter().any(|it| it.new.is_some()) {
+        if assignment
+            .partitions
+            .iter()
+            .any(|it| it.new.is_some() && it.nodes().all(|it| it != node))
+        {
             return Some("partitions are moving");
         }
         for replicas in assignment
@@ -159,6 +163,11 @@ pub(super) fn need_for(topology: &Topology, node: NodeId, removed: usize) -> Opt
             let is_only_local = rule.serial == Serial::Off && !replicas.nodes().any(is_near);
             if is_only_local || !replicas.has_quorum(|it| it != node) {
                 return Some("a quorum needs it");
+            }
+            let mut replicas = replicas.clone();
+            replicas.finish(replicas.number);
+            if replicas.since(node).is_none() {
+                continue;
             }
             let is_bound = region_of(node).is_some_and(|it| rule.regions.contains_key(it));
             let mut free = topology

@@ -12,6 +12,9 @@ pub(crate) struct Settings {
     /// The replicas in each region, if the keyspace names them.
     pub(crate) regions: BTreeMap<String, u8>,
     pub(crate) serial: Serial,
+    /// Older releases ignore this, and use no witness.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) survives_region: bool,
     pub(crate) partition_by: Option<KeyPrefix>,
     pub(crate) read_level: Level,
     pub(crate) write_level: Level,
@@ -38,6 +41,7 @@ impl Settings {
             replicas: assignment.factor,
             regions: assignment.replication.regions.clone(),
             serial: assignment.replication.serial.clone(),
+            survives_region: assignment.replication.survives_region,
             partition_by: keyspace.partition_by,
             read_level: keyspace.read_level,
             write_level: keyspace.write_level,

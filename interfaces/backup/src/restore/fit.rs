@@ -63,6 +63,15 @@ pub(super) fn fit(
         }
         serial => serial.clone(),
     };
+    let is_balanced =
+        nodes.len() > 2 && replicas > 2 && regions.values().all(|it| 2 * it < replicas);
+    let survives_region = saved.survives_region && is_balanced && version >= Version::FAILOVER;
+    if saved.survives_region && !survives_region {
+        changed.push(
+            "--survive region is left out, which needs three regions and a finished upgrade"
+                .to_owned(),
+        );
+    }
     let mut levels = saved.levels;
     if version < Version::DEFAULT_LEVELS && !levels.is_empty() {
         levels = DefaultLevels::default();
@@ -81,6 +90,7 @@ pub(super) fn fit(
         replicas,
         regions: regions.clone(),
         serial: serial.clone(),
+        survives_region,
         partition_by: saved.partition_by.filter(|_| !is_in_place),
         read_level: level("--read-level", saved.read_level),
         write_level: level("--write-level", saved.write_level),
@@ -102,6 +112,7 @@ pub(super) fn fit(
         prefix => first.extend(prefix.map(Setting::PartitionBy)),
     }
     let mut settings = RegionSettings::default().serial(serial);
+    settings.survives_region = survives_region;
     if regions.is_empty() {
         first.push(Setting::Replicas(replicas))
     } else {
@@ -145,7 +156,7 @@ impl Fitted {
 }
 
 /// Writes settings as the options of `dunlin keyspace create` take them.
-fn options(settings: &Settings) -> [(&'static str, String); 11] {
+fn options(settings: &Settings) -> [(&'static str, String); 12] {
     let time = |millis: u64, zero: &str| match millis {
         0 => zero.to_owned(),
         _ if millis.is_multiple_of(1_000) => format!("{}s", millis / 1_000),
@@ -159,6 +170,15 @@ fn options(settings: &Settings) -> [(&'static str, String); 11] {
     [
         ("--replicas", rule(settings.replicas, &settings.regions)),
         ("--serial", settings.serial.to_string()),
+        (
+            "--survive",
+            if settings.survives_region {
+                "region"
+            } else {
+                ""
+            }
+            .to_owned(),
+        ),
         ("--partition-by", prefix.unwrap_or_default()),
         ("--read-level", read.to_string()),
         ("--write-level", write.to_string()),
@@ -190,6 +210,7 @@ mod tests {
     #[test]
     fn replicas_home_and_levels_follow_the_nodes() {
         let mut saved = Settings {
+            survives_region: false,
             replicas: 5,
             regions: [("eu".to_owned(), 3), ("us".to_owned(), 2)].into(),
             serial: Serial::Home("eu".to_owned()),

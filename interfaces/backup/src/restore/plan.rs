@@ -206,7 +206,9 @@ utc(ended)
             ));
         }
         let mut nodes = BTreeMap::new();
-        for member in topology.staying().filter(|member| member.weight > 0) {
+        let regions = std::collections::BTreeSet::from_iter(topology.active().map(|it| &it.region));
+        let uses_witness = source.saved.settings.survives_region && regions.len() > 2;
+        for member in topology.active().filter(|it| it.weight > 0 || uses_witness) {
             *nodes.entry(member.region.as_str()).or_default() += 1;
         }
         let (fitted, changed_settings) = fit(

@@ -103,6 +103,8 @@ import { fromJson, toLatin1, toUrl } from "./bytes.js";
  * @property {number} replicas
  * @property {Record<string, number>} regions
  * @property {string} serial
+ * @property {string} survives
+ * @property {string | null} failover
  * @property {string} read_level
  * @property {string} write_level
  * @property {number} ttl_millis

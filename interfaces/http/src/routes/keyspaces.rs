@@ -48,6 +48,10 @@ pub(super) struct Settings {
     /// `off`, which can only be set at creation. Default: `global`.
     #[serde(default, deserialize_with = "field::text")]
     serial: Option<String>,
+    /// `region` keeps quorums available during the outage of any region. A witness then stores a
+    /// full replica. Setting `replicas` or `regions` without it turns it off.
+    #[schema(value_type = Option<String>)]
+    survive: Option<Survive>,
     /// Keys with the same prefix up to this ASCII delimiter, such as `/`, share a partition and are
     /// listed in order. Cannot be changed later. By default, the whole key is hashed.
     partition_by: Option<char>,
@@ -82,6 +86,12 @@ pub(super) struct Settings {
     keep_deleted: Option<String>,
 }
 
+#[derive(Deserialize)]
+#[serde(rename_all = "lowercase")]
+enum Survive {
+    Region,
+}
+
 /// The number of replicas in a region.
 #[derive(Deserialize)]
 struct Count(#[serde(deserialize_with = "field::integer::<_, u8, _>")] u8);
@@ -103,6 +113,16 @@ struct Keyspace {
     regions: BTreeMap<String, u8>,
     /// Which replicas decide serial operations: `global`, `off`, or the name of the home region.
     serial: String,
+    /// `region` if the keyspace is placed to survive any region, and otherwise `null`.
+    survive: Option<&'static str>,
+    /// Which failures it survives with its present replicas, in words.
+    survives: String,
+    /// What the outage of each region does: `available`, `local-levels`, `failover`,
+    /// `lossy-failover` or `unavailable`.
+    #[schema(value_type = BTreeMap<String, String>)]
+    region_outages: BTreeMap<String, &'static str>,
+    /// The state of its failover in words, or `null`.
+    failover: Option<String>,
     /// The delimiter that ends the partitioning prefix. `null` if the whole key is hashed.
     partition_by: Option<char>,
     /// Which occurrence of the delimiter ends the prefix. `null` without a delimiter.
@@ -162,6 +182,7 @@ impl Settings {
         ];
         let mut regional = RegionSettings::default();
         regional.serial = self.serial.as_deref().map(Serial::from);
+        regional.survives_region = self.survive.is_some();
         // An empty object names no region, as in the list of keyspaces.
         for (region, Count(replicas)) in self.regions.into_iter().flatten() {
             regional = regional.replicas_in(region, replicas);
@@ -181,6 +202,10 @@ impl From<KeyspaceStatus> for Keyspace {
         Self {
             keyspace: keyspace.name,
             replicas: status.replicas,
+            survive: status.replication.survives_region.then_some("region"),
+            survives: status.survives.to_string(),
+            region_outages: status.survives.words(),
+            failover: status.replication.failover.map(|it| it.to_string()),
             regions: status.replication.regions,
             serial: status.replication.serial.to_string(),
             partition_by: keyspace.partition_by.map(KeyPrefix::delimiter),

@@ -113,6 +113,21 @@ pub enum AdminError {
         /// The node.
         node: NodeId,
     },
+    /// The region that should be failed over has a node that is alive.
+    #[error(
+        "the region {region:?} is not down: node {node} is alive, or was a moment ago. Stop all its nodes first. If it is healthy, `dunlin keyspace alter NAME --serial REGION` moves a home without loss"
+    )]
+    RegionUp {
+        /// The region.
+        region: String,
+        /// The node.
+        node: NodeId,
+    },
+    /// A node cannot show what a failover has abandoned there.
+    #[error(
+        "the writes on node {0} cannot be exported: {1}. Start or reconnect it, or give up what only it has with `--without-node {0}`"
+    )]
+    Unexported(NodeId, Box<Error>),
     /// The topology does not allow the change.
     #[error("{0}")]
     InvalidChange(String),
@@ -153,9 +168,10 @@ impl AdminError {
             | Self::StillAlive(_)
             | Self::StillReached(_)
             | Self::Strangers(_)
+            | Self::RegionUp { .. }
             | Self::RegionAlive { .. } => Status::PreconditionFailed,
             Self::Token(TokenError::TooMany) => Status::ValueTooLarge,
-            Self::QuorumAtRisk(_) => Status::Unavailable,
+            Self::QuorumAtRisk(_) | Self::Unexported(..) => Status::Unavailable,
             Self::TopologyChanging => Status::StaleEpoch,
             Self::Unfinished(_) => Status::ReadTimeout,
         }

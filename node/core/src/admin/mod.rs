@@ -4,10 +4,12 @@
 //! file, and it fails with an [`AdminError`]. A change that needs consent has two functions: one
 //! checks it against a [`Plan`], and the other makes it.
 
+pub mod abandoned;
 pub mod chunks;
 pub mod drain;
 pub mod enrolment;
 mod error;
+pub mod failover;
 pub mod invitations;
 pub mod issuer;
 mod join_token;

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use dunlin_client::NodeId;
 use dunlin_membership::Shortage;
-use dunlin_protocol::{DropWait, Holder, PreferenceList, Topology};
+use dunlin_protocol::{DropWait, Holder, PreferenceList, Serial, Topology};
 
 /// What keyspaces cannot do because members are down.
 #[non_exhaustive]
@@ -30,7 +30,7 @@ impl Obstacles {
                 "If the region is permanently lost, use `dunlin region remove`"
             };
             format!(
-                "partitions cannot finish moving without a majority of their replicas in the region {region:?}: start what is down there. {last_resort}"
+                "partitions cannot finish moving without enough of their replicas in the region {region:?}: start what is down there. {last_resort}"
             )
         };
         Self {
@@ -65,18 +65,23 @@ impl Obstacles {
 }
 
 /// Returns the regions that partitions wait for although they have a quorum. A move ends only with
-/// a majority in each region whose replicas change (docs/protocol.md 2.10).
+/// enough copies in each region whose replicas change (docs/protocol.md 2.10).
 fn awaited_regions(topology: &Topology, is_alive: impl Fn(NodeId) -> bool) -> BTreeSet<&str> {
     let numbers = topology.region_numbers();
     let region = |holder: &Holder| topology.member(holder.node).map(|it| it.region.as_str());
     let mut awaited = BTreeSet::new();
-    for replicas in topology.assignments.iter().flat_map(|it| &it.partitions) {
+    let all = topology.assignments.iter().flat_map(|it| {
+        it.partitions
+            .iter()
+            .map(|replicas| (replicas, it.replication.serial == Serial::Off))
+    });
+    for (replicas, is_off) in all {
         let Some(new) = &replicas.new else { continue };
         let list = PreferenceList::new(replicas).in_regions(&numbers);
         let alive = (0..list.nodes.len())
             .filter(|at| is_alive(list.nodes[*at]))
             .collect();
-        if list.quorums.is_quorum(alive) && !list.quorums.of_new().is_quorum(alive) {
+        if list.quorums.is_quorum(alive) && !list.quorums.to_finish(is_off).is_quorum(alive) {
             let down = new.iter().filter(|holder| !is_alive(holder.node));
             awaited.extend(down.filter_map(region));
         }

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use dunlin_client::NodeId;
-use dunlin_membership::{name_keyspaces, next_topology, plan};
+use dunlin_membership::{Chore, name_keyspaces, next_topology, plan};
 use dunlin_protocol::{Change, DataId, Keyspace, Member, Replicas, Topology, Version};
 use serde::{Deserialize, Serialize};
 
@@ -241,7 +241,8 @@ fn notes(before: &Topology, after: &Topology) -> Vec<String> {
     let mut notes: Vec<String> = new.map(begins).collect();
     let risks = |topology: &Topology| {
         let mut risks = shortfalls(topology, topology.live_keyspaces());
-        risks.extend(dependencies(topology));
+        let enlisted = Chore::EnlistWitness.next_topology(topology).ok().flatten();
+        risks.extend(dependencies(enlisted.as_ref().unwrap_or(topology)));
         risks.extend(small_homes(topology));
         risks
     };

@@ -179,7 +179,10 @@ pub(super) fn members_of(
 pub(super) fn dependencies(topology: &Topology) -> Vec<String> {
     let regions: BTreeSet<&str> = topology.staying().map(|it| it.region.as_str()).collect();
     let mut sentences = Vec::new();
-    for region in regions.iter().filter(|_| regions.len() > 1) {
+    for region in regions
+        .iter()
+        .filter(|_| regions.len() > 1 && topology.suspension().is_none())
+    {
         let nodes = members_of(topology, region, |it| !it.is_leaving);
         let needs_it = |replicas: &Replicas| {
             let there = replicas
@@ -199,7 +202,7 @@ pub(super) fn dependencies(topology: &Topology) -> Vec<String> {
         }
         if records(topology).any(needs_it) {
             sentences.push(format!(
-                "without the region {region:?}, tokens or invitations cannot be changed. Give the keyspace `system` replicas in three regions"
+                "without the region {region:?}, tokens or invitations cannot be changed. With a witness in a third region, run `dunlin keyspace alter system --survive region`"
             ));
         }
     }

@@ -56,6 +56,8 @@ impl RequestKind {
             | ClientRequest::Pace(_)
             | ClientRequest::Hot(_)
             | ClientRequest::ReplicaScan(_)
+            | ClientRequest::Abandoned(_)
+            | ClientRequest::ChangeRegion(..)
             | ClientRequest::Feed(_)
             | ClientRequest::Follow(..)
             | ClientRequest::EditKeyspace(..)

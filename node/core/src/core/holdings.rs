@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use dunlin_membership::{TopologyError, decode_extended, encode_extended};
-use dunlin_protocol::Assignment;
+use dunlin_protocol::{Assignment, Canary};
 use dunlin_protocol::{
     Epoch, Extended, Extension, KeyspaceId, NodeId, PartitionId, Replicas, Topology, Version,
 };
@@ -135,10 +135,12 @@ impl Holdings {
         let generations: BTreeSet<_> = known.collect();
         let epoch = topology.epoch;
         let share = |before: Option<u16>, assignment: u16| {
-            let replicas = &topology.assignments[usize::from(assignment)].partitions;
-            let partitions = topology.partitioning.all().zip(replicas);
+            let assignment = &topology.assignments[usize::from(assignment)];
+            let partitions = topology.partitioning.all().zip(&assignment.partitions);
             let held = partitions.map(|(partition, replicas)| {
-                let held = self.held(before, partition);
+                let mut held = self.held(before, partition);
+                held.is_empty |= Canary::OldHomeReturns.is_planted()
+                    && assignment.replication.failover.is_some();
                 held.under(me, replicas, epoch, |generation| {
                     !generations
                         .contains(&(partition, KeyspaceId::SYSTEM.in_generation(generation)))
@@ -249,6 +251,38 @@ impl Holdings {
             next.stale.extend(left);
             next
         })
+    }
+
+    /// Returns holdings that lead to the data of a keyspace that the node has forgotten last, as
+    /// far as it is not `discarded`.
+    pub(crate) fn former(
+        &self,
+        keyspace: KeyspaceId,
+        discarded: &[(PartitionId, KeyspaceId)],
+    ) -> Self {
+        let own = self
+            .stale
+            .iter()
+            .filter(|it| it.1.without_generation() == keyspace);
+        let kept = &own.copied().collect::<BTreeSet<_>>() - &discarded.iter().copied().collect();
+        let share = self
+            .share_of(keyspace)
+            .and_then(|it| self.shares.get(usize::from(it)));
+        let mut share = share.cloned().unwrap_or_default();
+        for (partition, stored) in kept.iter().map(|it| (it.0, self.holding(keyspace, it.0))) {
+            let mut earlier = (1..GENERATIONS)
+                .rev()
+                .map(|n| (stored.generation + n) % GENERATIONS);
+            let last = earlier.find(|it| kept.contains(&(partition, keyspace.in_generation(*it))));
+            if let Some((holding, last)) = share.get_mut(usize::from(partition.0)).zip(last) {
+                holding.generation = last;
+            }
+        }
+        Self {
+            shares: vec![share],
+            keyspaces: vec![(keyspace, 0)],
+            ..Self::default()
+        }
     }
 
     /// Returns the same without what the engine has given up.

@@ -13,6 +13,7 @@ use serde_json::{Value, json};
 
 use crate::cli::context::with_client;
 use crate::cli::failure::Failure;
+use crate::cli::members::waiting::wait_for_keyspace;
 use crate::cli::region::rule;
 use crate::cli::syntax::command::{Common, ttl};
 use crate::cli::terminal::output::{Output, counted, done, human_bytes, say};
@@ -33,7 +34,7 @@ Examples:
   dunlin keyspace create logs --replicas 2 --write-level one
   dunlin keyspace create chat --partition-by /
                                       Keep room1/a and room1/b together
-  dunlin keyspace create money --replicas eu-west-1=3,us-west-1=3
+  dunlin keyspace create money --survive region
   dunlin keyspace create carts --replicas eu=3,us=3 --serial off
   dunlin keyspace alter logs --ttl 30d --max-value 64KiB
   dunlin keyspace list
@@ -59,8 +60,7 @@ enum RawTask {
     },
     /// Change the given settings of a keyspace
     ///
-    /// Changing the replicas or the home region starts rebalancing, without downtime. `dunlin node
-    /// wait` returns when it is complete.
+    /// Changing the replicas or the home region starts rebalancing, without downtime.
     // The cluster refuses to change these two, and says what to do instead.
     #[command(mut_arg("partition_by", |arg| arg.hide(true)))]
     #[command(mut_arg("partition_depth", |arg| arg.hide(true)))]
@@ -69,6 +69,9 @@ enum RawTask {
         name: String,
         #[command(flatten)]
         settings: RawSettings,
+        /// Wait until its rebalancing is complete. Exits with 5 if nodes that are down block it
+        #[arg(long)]
+        wait: bool,
     },
     /// List the keyspaces with their settings and sizes
     List,
@@ -109,6 +112,10 @@ struct RawSettings {
     /// keyspaces: global]
     #[arg(long, value_name = "global|off|REGION")]
     serial: Option<String>,
+    /// Stay available during the outage of any region, with five replicas unless --replicas is
+    /// given. A witness then stores a full replica. --replicas without this turns it off
+    #[arg(long, value_name = "region", value_parser = ["region"], hide_possible_values = true)]
+    survive: Option<String>,
     /// Partition keys by their prefix up to this delimiter, such as `/`. Cannot be changed later
     #[arg(long, value_name = "CHARACTER")]
     partition_by: Option<char>,
@@ -153,6 +160,7 @@ pub(crate) enum Keyspace {
     Alter {
         name: String,
         settings: KeyspaceSettings,
+        wait: bool,
     },
     List,
     Show(String),
@@ -175,13 +183,21 @@ impl TryFrom<RawKeyspace> for Keyspace {
                 name,
                 settings: settings.check()?,
             },
-            RawTask::Alter { name, settings } => {
+            RawTask::Alter {
+                name,
+                settings,
+                wait,
+            } => {
                 let settings = settings.check()?;
                 if settings == KeyspaceSettings::default() {
                     let message = "name a setting to change, such as --replicas";
                     return Err(Failure::usage(message));
                 }
-                Self::Alter { name, settings }
+                Self::Alter {
+                    name,
+                    settings,
+                    wait,
+                }
             }
             RawTask::List => Self::List,
             RawTask::Show { name } => Self::Show(name),
@@ -197,7 +213,8 @@ impl RawSettings {
         let prefix = self.partition_by.map(|by| KeyPrefix::new(by, depth));
         let prefix = prefix.transpose();
         let prefix = prefix.map_err(|error| Failure::usage(error.to_string()))?;
-        let (number, regional) = rule::parse(self.replicas.as_deref(), self.serial.as_deref())?;
+        let (number, mut regional) = rule::parse(self.replicas.as_deref(), self.serial.as_deref())?;
+        regional.survives_region = self.survive.is_some();
         let settings = [
             number.map(Setting::Replicas),
             prefix.map(Setting::PartitionBy),
@@ -237,16 +254,23 @@ pub(crate) async fn run(
 ) -> Result<(), Failure> {
     with_client(common, async |client| match task {
         Keyspace::Create { name, settings } => create(client, &name, &settings, output).await,
-        Keyspace::Alter { name, settings } => {
+        Keyspace::Alter { name, settings, wait } => {
             let client = &client.in_keyspace(&name).pinned();
             let (plain, regional) = (&settings.basic, &settings.extended.regions);
             rule::check_home(&*client.refresh_topology().await?, regional)?;
+            let survived = rule::survives_region(&client.topology(), &name);
             client.alter_keyspace_with(&name, &settings).await?;
+            if survived && !rule::survives_region(&client.topology(), &name) {
+                say("warning: the new replicas replace `--survive region`. To keep it, name both");
+            }
             note_wan_writes(client, &name);
             if !regional.is_empty() || plain.iter().any(|it| matches!(it, Setting::Replicas(_))) {
                 rule::note_shortfalls(&client.topology(), &name);
             }
             warn_of_unreachable_nodes(client, &name).await;
+            if wait {
+                wait_for_keyspace(common, client, &name).await?;
+            }
             let line = format!("altered the keyspace `{name}`");
             output.result(&line, [("keyspace", name.into())])
         }
@@ -271,7 +295,7 @@ pub(crate) async fn run(
             };
             client.rights().check(&name, Right::Read).map_err(refusal)?;
             let keyspaces = client.keyspaces().await?;
-show(&keyspaces, &name, moving_partitions(&client.topology(), &name), output)
+            show(&keyspaces, &name, moving_partitions(&client.topology(), &name), output)
         }
         Keyspace::Drop { name, yes } => drop(common, client, &name, yes, output).await,
     })
@@ -415,7 +439,17 @@ fn show(
         counted(moving as u64, "partition")
     );
     let moving = (moving > 0).then_some((&"REBALANCING", left));
-    let mut lines = HEAD.iter().zip(row(status)).chain(kept).chain(moving);
+    let survives = (&"SURVIVES", status.survives.to_string());
+    let failover = status
+        .replication
+        .failover
+        .as_ref()
+        .map(|it| (&"FAILOVER", it.to_string()));
+    let mut lines = HEAD.iter().zip(row(status)).chain(
+        [kept, Some(survives), failover, moving]
+            .into_iter()
+            .flatten(),
+    );
     lines.try_for_each(|(head, cell)| output.line(format!("{:14}{cell}", head.to_lowercase())))
 }
 
@@ -471,6 +505,10 @@ fn to_json(status: &KeyspaceStatus) -> Value {
         "replicas": status.replicas,
         "regions": status.replication.regions,
         "serial": status.replication.serial.to_string(),
+        "survive": status.replication.survives_region.then_some("region"),
+        "survives": status.survives.to_string(),
+        "region_outages": status.survives.words(),
+        "failover": status.replication.failover.as_ref().map(ToString::to_string),
         "partition_by": keyspace.partition_by.map(KeyPrefix::delimiter),
         "partition_depth": keyspace.partition_by.map(KeyPrefix::depth),
         "read_level": status.read_level.to_string(),

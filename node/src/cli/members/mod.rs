@@ -9,7 +9,7 @@ pub(crate) mod loss;
 mod machine;
 mod recovery;
 mod setting;
-mod waiting;
+pub(crate) mod waiting;
 
 pub(crate) use recovery::{Recover, confirm_loss, recover};
 

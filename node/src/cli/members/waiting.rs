@@ -1,11 +1,13 @@
 //! [`wait`]: waits until no partition moves any more.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::time::Duration;
 
 use dunlin_client::{Client, Health, NodeId};
+use dunlin_membership::system_awaits_witness;
 use dunlin_node::admin::{Moves, Obstacles};
-use dunlin_protocol::{Status, Topology};
+use dunlin_protocol::{KeyspaceId, Status, Topology, Version};
 use tokio::time::sleep;
 
 use crate::cli::cluster::ask_all;
@@ -21,15 +23,45 @@ const LOOKS: u32 = 25;
 
 /// Waits until no partition moves any more, and shows how many are left. If a node is named, waits
 /// only until it has left. Says what stands in the way, and fails if that takes an operator.
-pub(super) async fn wait(
+pub(crate) async fn wait(
     common: &Common,
     client: &Client,
     leaving: Option<NodeId>,
 ) -> Result<(), Failure> {
+    wait_for(common, client, leaving, None).await
+}
+
+/// Waits until no partition of a keyspace moves any more. Fails if nodes that are down block that.
+pub(crate) async fn wait_for_keyspace(
+    common: &Common,
+    client: &Client,
+    name: &str,
+) -> Result<(), Failure> {
+    let id = client.topology().keyspace_named(name).map(|it| it.id);
+    wait_for(common, client, None, id).await
+}
+
+/// Returns a topology in which only this keyspace's partitions move.
+fn narrow(topology: Arc<Topology>, to: Option<KeyspaceId>) -> Arc<Topology> {
+    let Some(id) = to else { return topology };
+    let mut own = Arc::unwrap_or_clone(topology);
+    let place = own.keyspace(id).map(|it| usize::from(it.assignment));
+    own.assignments = Vec::from_iter(place.map(|at| own.assignments.swap_remove(at)));
+    own.keyspaces.retain(|it| it.id == id && place.is_some());
+    own.keyspaces.iter_mut().for_each(|it| it.assignment = 0);
+    own.into()
+}
+
+async fn wait_for(
+    common: &Common,
+    client: &Client,
+    leaving: Option<NodeId>,
+    keyspace: Option<KeyspaceId>,
+) -> Result<(), Failure> {
     let progress = Progress::new(common.json, "partitions");
     let ended = tokio::select! {
         biased;
-        ended = watch(common, client, leaving, &progress) => ended,
+        ended = watch(common, client, leaving, keyspace, &progress) => ended,
         () = common.interrupted() => {
             let message = "interrupted, which does no harm: rebalancing continues. `dunlin node wait` waits again";
             Err(Failure::local(message))
@@ -43,15 +75,20 @@ async fn watch(
     common: &Common,
     client: &Client,
     leaving: Option<NodeId>,
+    keyspace: Option<KeyspaceId>,
     progress: &Progress,
 ) -> Result<(), Failure> {
     let (mut left, mut told) = (0, BTreeSet::new());
     let mut was_hopeless = false;
+    let mut can_enlist = client.cluster_version() >= Version::FAILOVER;
     for look in 0.. {
-        let is_over =
-            |it: &Topology| leaving.map_or(Moves::of(it).is_over, |node| it.member(node).is_none());
-        let topology = client.refresh_topology().await?;
-        if is_over(&topology) && is_over(&*client.confirm_topology().await) {
+        let is_over = |it: &Topology| match (leaving, keyspace) {
+            (Some(node), _) => it.member(node).is_none(),
+            (_, Some(_)) => Moves::of(it).partitions == 0,
+            _ => Moves::of(it).is_over && !(can_enlist && system_awaits_witness(it)),
+        };
+        let topology = narrow(client.refresh_topology().await?, keyspace);
+        if is_over(&topology) && is_over(&narrow(client.confirm_topology().await, keyspace)) {
             break;
         }
         let moves = Moves::of(&topology);
@@ -64,11 +101,22 @@ async fn watch(
         if look % LOOKS == 0 {
             let statuses = ask_all(common, client).await?;
             let obstacles = Obstacles::of(&topology, |node| statuses.is_working(node)).lasting();
+            can_enlist &= topology.staying().all(|it| statuses.is_working(it.id));
+            let mut reasons = obstacles.sentences();
+            let copiers = moves
+                .copying
+                .keys()
+                .filter(|it| keyspace.is_some() && !statuses.is_alive(**it));
+            reasons.extend(
+                copiers
+                    .map(|it| format!("node {it} has to copy partitions, but is down: start it")),
+            );
             // A hung disk may recover.
-            let is_blocked = is_blocked(&topology, &moves, &obstacles)
+            let is_blocked = (keyspace.is_some() && !reasons.is_empty()
+                || is_blocked(&topology, &moves, &obstacles))
                 && !obstacles.nodes().any(|it| statuses.is_alive(it));
             if is_blocked && was_hopeless {
-                let message = obstacles.sentences().join(". ");
+                let message = reasons.join(". ");
                 return Err(Failure::new(Status::Unavailable, message));
             }
             was_hopeless = is_blocked;

@@ -1,7 +1,9 @@
-//! `dunlin region`: shows the regions, and removes one that is lost for good.
+//! `dunlin region`: shows, fails over, restores and removes regions.
 
+mod failover;
 mod list;
 mod removal;
+mod restore;
 pub(crate) mod rule;
 
 use super::context::with_client;
@@ -9,13 +11,16 @@ use super::failure::Failure;
 use crate::cli::syntax::command::Common;
 use crate::cli::terminal::output::Output;
 
-/// List the regions, or remove a permanently lost region
+/// List, fail over, restore or remove regions
 ///
 /// A region is created when its first node joins: `dunlin node invite --region NAME`.
 #[derive(clap::Args, Debug)]
 #[command(after_help = "\
 Examples:
   dunlin region list
+  dunlin region failover eu --dry-run Report what a failover would do
+  dunlin region failover eu --to us --accept-loss --region-is-stopped
+  dunlin region restore eu --out lost-writes
   dunlin region remove us-west-1      Report what would be lost
   dunlin region remove us-west-1 --accept-loss")]
 pub(crate) struct RawRegion {
@@ -42,10 +47,22 @@ Columns:
   REPLICAS     Replication factor in the region, by keyspace"
     )]
     List,
+    /// Continue without a region that is down, until it is restored
+    ///
+    /// Keyspaces that have no quorum without the region give up their replicas there, and its homes
+    /// move. Its nodes stay members, and keep their data for `dunlin region restore`. Keyspaces
+    /// with `--serial off`, and those stored only in the region, do not change.
+    Failover(failover::Failover),
+    /// Take a region back after a failover
+    ///
+    /// Start its nodes first. The writes that only they have are exported to a folder on this
+    /// machine. Then the region copies the current data, and gets its homes back. If the command is
+    /// interrupted, run it again.
+    Restore(restore::Restore),
     /// Remove a permanently lost region
     ///
     /// Without --accept-loss, the command only reports what each keyspace may lose. Do not remove a
-    /// region that may come back: it catches up automatically.
+    /// region that may come back: wait for it, or use `dunlin region failover`.
     ///
     /// The region's nodes are removed permanently, and the region is removed from every keyspace.
     /// Keyspaces that had their home there switch to `--serial global`. If the command is
@@ -62,6 +79,8 @@ impl From<RawRegion> for Region {
 pub(crate) async fn run(common: &Common, task: Region, output: &mut Output) -> Result<(), Failure> {
     with_client(common, async |client| match task {
         Region::List => list::run(common, client, output).await,
+        Region::Failover(task) => Box::pin(failover::run(common, client, task, output)).await,
+        Region::Restore(task) => Box::pin(restore::run(common, client, task, output)).await,
         Region::Remove(remove) => Box::pin(removal::run(common, client, remove, output)).await,
     })
     .await

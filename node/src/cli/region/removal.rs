@@ -80,7 +80,7 @@ fn report(name: &str, loss: &RegionLoss) -> String {
         lines.push("The other regions have no majority of the nodes that keep the topology. The latest changes of members and keyspaces may be undone".to_owned());
     }
     if !loss.is_given_up {
-        lines.push("If the region is only cut off, or its nodes can be started, wait for it instead: it may still be taking writes".to_owned());
+        lines.push("If the region is only cut off, or its nodes can be started, wait for it or use `dunlin region failover` instead: it may still be taking writes".to_owned());
     }
     lines.join("\n")
 }

@@ -92,6 +92,13 @@ pub(crate) fn note_shortfalls(topology: &Topology, name: &str) {
     }
 }
 
+pub(crate) fn survives_region(topology: &Topology, name: &str) -> bool {
+    let rule = topology
+        .keyspace_named(name)
+        .and_then(|it| topology.replication(it.id));
+    rule.is_some_and(|it| it.survives_region)
+}
+
 /// Formats the replicas of a keyspace as `--replicas` takes them.
 pub(crate) fn show(number: u8, replication: &Replication) -> String {
     let regions = replication.regions.iter();

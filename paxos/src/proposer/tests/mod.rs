@@ -240,16 +240,17 @@ fn too_few_replicas() {
     script.check_sent(is_prepare, &[0, 1, 2]);
 }
 
+fn refused(status: Status, got: usize, indefinite: bool) -> Option<Ending> {
+    Some(Ending::Failed(Failure::Refused {
+        status,
+        need: 2,
+        got,
+        indefinite,
+    }))
+}
+
 #[test]
 fn refusals() {
-    let refused = |status, got, indefinite| {
-        Some(Ending::Failed(Failure::Refused {
-            status,
-            need: 2,
-            got,
-            indefinite,
-        }))
-    };
     let mut script = Script::new(put()).start();
     script.refuse(0, Status::Suspect);
     script.refuse(1, Status::Suspect);

@@ -2,9 +2,10 @@
 
 use dunlin_protocol::hash::HashEdit;
 use dunlin_protocol::message::{
-    ClientReply, ClientRequest, Notice, PeerRequest, RecoveryStatus, RepairRequest, ReplyBody, Unit,
+    ClientReply, ClientRequest, Notice, PeerRequest, RecoveryStatus, RegionChange, RepairRequest,
+    ReplyBody, Unit,
 };
-use dunlin_protocol::{Command, Epoch, Key, KeyspaceId, Millis, NodeId, PartitionId};
+use dunlin_protocol::{Command, Epoch, Key, KeyspaceId, Millis, NodeId, PartitionId, RegionOutage};
 
 use super::check;
 
@@ -33,6 +34,26 @@ fn the_messages_about_load_are_what_they_were() {
         &[request],
         PeerRequest::write,
         PeerRequest::read,
+    );
+}
+
+#[test]
+fn changes_of_regions_are_what_they_were() {
+    let [region, to] = ["eu", "us"].map(String::from);
+    let plan = [(KeyspaceId(5), (RegionOutage::LossyFailover, Millis(6)))].into();
+    let restore = RegionChange::Restore {
+        region: region.clone(),
+        exported: Epoch(7),
+    };
+    let changes = [RegionChange::FailOver { region, to, plan }, restore];
+    check(
+        (
+            include_str!("../../../../checks/compat/snapshots/wire-4-failover.txt"),
+            "ClientChangeRegion",
+        ),
+        &changes.map(|it| ClientRequest::ChangeRegion(it, Epoch(8))),
+        ClientRequest::write,
+        ClientRequest::read,
     );
 }
 

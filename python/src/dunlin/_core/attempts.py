@@ -34,7 +34,7 @@ def interrupted(code: str, cause: Exception) -> DunlinError:
 
 
 class AttemptFailed(Exception):
-    """Carries the error of one attempt, which is not yet that of the request."""
+    """Carries the error of one attempt, which is not yet the request's error."""
 
     def __init__(self, error: DunlinError) -> None:
         self.error = error

@@ -222,7 +222,7 @@ class Feed:
         fields |= {"attributes": entry.attributes, "expires_at_millis": at}
 
     async def _at_least(self, key: str, version: str) -> Entry | None:
-        """An event comes only once, and from a replica that may be ahead of those of a read."""
+        """An event comes only once, and from a replica that may be ahead of a read's replicas."""
         scope = self._scope
         entry = await scope.entry(key, None)
         if entry is not None and entry.version >= version:

@@ -3,6 +3,7 @@
 mod absence;
 mod accidents;
 mod auto_remove;
+mod failover;
 mod lost_values;
 mod overload;
 mod recovery;
@@ -37,6 +38,8 @@ pub(super) struct Operator {
     last_run: RefCell<Option<Run>>,
     /// Held during a recovery or a rollback.
     recovering: tokio::sync::Mutex<()>,
+    /// The region that is being failed over, and may still acknowledge writes.
+    failing: Cell<Option<&'static str>>,
     /// The number of names that were made up.
     names: Cell<usize>,
 }
@@ -80,6 +83,7 @@ impl Operator {
             has_lost: Cell::default(),
             last_run: RefCell::default(),
             recovering: Default::default(),
+            failing: Cell::default(),
             names: Cell::default(),
         })
     }
@@ -117,6 +121,7 @@ impl Operator {
             Part::Create => Box::pin(self.create(random)).await,
             Part::Rename => Box::pin(self.rename(space)).await,
             Part::Regions => Box::pin(self.lose_region(random)).await,
+            Part::Failover => Box::pin(self.fail_over(random)).await,
             Part::Recover => Box::pin(self.lose_nodes(random)).await,
             Part::AutoRemove => Box::pin(self.rely_on_auto_remove(node, random)).await,
             Part::SickNode => Box::pin(self.work_through_sick_node(node)).await,
@@ -241,6 +246,13 @@ impl Operator {
             _ => journal.plan.layout.has_regions().then_some(present),
         };
         let mut rule = Rule::new(&regions, serial, random);
+        let topology = journal.topology();
+        let places = std::collections::BTreeSet::from_iter(topology.staying().map(|it| &it.region));
+        rule.regional.survives_region = rule.replicas() >= Some(3)
+            && !names_lost_home
+            && places.len() > 2
+            && !self.has_lost.get()
+            && self.client.cluster_version() >= Version::FAILOVER;
         self.say(format!("alters keyspace {space}: {rule}"));
         let alter = async |rule: &Rule| {
             let settings = with_defaults(rule, space, journal, &self.client);

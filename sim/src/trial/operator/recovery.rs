@@ -179,7 +179,12 @@ impl Operator {
 
     /// Notes what a command has announced. A key may lose writes at a quorum only if the command
     /// says so of its keyspace, and the key's own replicas bear that out.
-    fn note_loss(&self, told: &[KeyspaceLoss], undecided: &Undecided, is_upheaval: bool) {
+    pub(super) fn note_loss(
+        &self,
+        told: &[KeyspaceLoss],
+        undecided: &Undecided,
+        is_upheaval: bool,
+    ) {
         let (journal, world) = (&self.journal, self.world());
         self.note_accident();
         let accident = self.accident.borrow();
@@ -195,7 +200,7 @@ impl Operator {
             let (id, topology) = (journal.keyspace_of(key), journal.topology());
             let is_rotten =
                 |node| self.is_rotten(node, id, topology.partition_of(id, subject.name.as_bytes()));
-            let is_left = |node| !self.is_lost(node) && !is_rotten(node);
+            let is_left = |node| !self.is_lost(node) && !self.is_failing(node) && !is_rotten(node);
             let placements =
                 Vec::from_iter(known.iter().filter_map(|it| journal.replicas(key, it)));
             let nodes = BTreeSet::from_iter(placements.iter().flat_map(|it| it.nodes()));
@@ -227,7 +232,7 @@ impl Operator {
             };
             let is_old = told.is_some_and(|it| it.doubt == Some(Doubt::OldRelease));
             let mut seen = journal.observations(key);
-            seen.retain(|it| it.is_up_to_date);
+            seen.retain(|it| it.is_up_to_date && !self.is_failing(it.node));
             let is_healthy = |it: &&Observation| !world.machine(it.node.0 as usize).has_flipped();
             let kept = seen
                 .iter()
@@ -253,14 +258,17 @@ impl Operator {
 
     /// Ends a recovery. In a cluster of an older version, a quorum may miss a record until the
     /// replicas are in sync (docs/protocol.md 2.5).
-    fn conclude(&self, client: &Client, has_salvaged: bool) {
+    pub(super) fn conclude(&self, client: &Client, has_salvaged: bool) {
         self.say("has recovered the cluster");
         let (now, mut facts) = (self.journal.stamp(), self.journal.facts.borrow_mut());
         let mut accident = self.accident.borrow_mut();
         let is_upgraded = accident
             .as_ref()
             .is_some_and(|it| facts.upgraded_at < it.at);
-        if is_upgraded && (!has_salvaged || client.cluster_version() >= Version::RECOVERY) {
+        if is_upgraded
+            && self.failing.get().is_none()
+            && (!has_salvaged || client.cluster_version() >= Version::RECOVERY)
+        {
             facts.close_losses(now);
             accident.take_if(|_| client.topology().has_given_up(|it| self.is_lost(it)));
         }

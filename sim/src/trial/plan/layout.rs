@@ -29,8 +29,9 @@ const IN_ONE_REGION: [Size; 9] = [
     (1, (&[8], false)),
     (1, (&[9], false)),
 ];
-const IN_REGIONS: [Size; 12] = [
+const IN_REGIONS: [Size; 13] = [
     (5, (&[3, 3], false)),
+    (1, (&[3, 3], true)),
     (4, (&[3, 2], false)),
     (3, (&[2, 2], true)),
     (4, (&[3, 1], false)),
@@ -66,7 +67,10 @@ impl Layout {
             (names[0], sizes) = (ONLY_REGION, IN_ONE_REGION.to_vec());
         }
         sizes.retain(|(_, (sizes, _))| !is_long || sizes.iter().sum::<u8>() == 3);
-        for (weight, (sizes, _)) in &mut sizes {
+        for (weight, (sizes, has_witness)) in &mut sizes {
+            if parts.has(Part::Failover) && *has_witness {
+                *weight *= 4;
+            }
             // With three replicas, only a fourth node can be removed.
             if parts.has(Part::AutoRemove) && sizes[0] == 4 {
                 *weight *= 8;

@@ -154,7 +154,11 @@ impl Plan {
             )),
             _ => Some(Serial::Global),
         };
-        self.spaces.push(Rule::new(regions, serial, random));
+        let mut rule = Rule::new(regions, serial, random);
+        rule.regional.survives_region = rule.replicas() >= Some(3)
+            && self.layout.has_witness
+            && self.version >= Version::FAILOVER;
+        self.spaces.push(rule);
     }
 
     fn add_rounds(&mut self, preset: &Preset, seed: &Random) {
@@ -189,15 +193,16 @@ impl Plan {
             Part::Members,
             Part::Regions,
             Part::Homes,
+            Part::Failover,
             Part::Replicas,
             Part::Recover,
             Part::AutoRemove,
             Part::SickNode,
         ];
         let is_fixed = !self.rounds.iter().any(|it| it.parts.has_any(&moving));
-        self.spaces[self.keys[key].space]
-            .replicas()
-            .filter(|_| is_fixed)
+        let rule = &self.spaces[self.keys[key].space];
+        rule.replicas()
+            .filter(|_| is_fixed && !rule.regional.survives_region)
     }
 
     /// Whether this level is a quorum of a key's replicas, or more.

@@ -9,7 +9,7 @@ use crate::random::Random;
 use crate::trial::part::{Part, Parts};
 
 /// The parts that need several regions.
-const REGIONAL: [Part; 2] = [Part::Regions, Part::Homes];
+const REGIONAL: [Part; 3] = [Part::Failover, Part::Regions, Part::Homes];
 
 /// How long a long trial lasts.
 #[derive(Clone, Copy, Debug)]
@@ -65,7 +65,7 @@ impl Preset {
             }
             Part::Batches | Part::Resends => 0.5,
             Part::Sessions if has_regions => 0.65,
-            Part::Regions => 0.15 + density,
+            Part::Regions | Part::Failover => 0.15 + density,
             Part::Absence if self.days.is_some() => 0.6,
             // These cost much time, or take promises away.
             Part::Absence | Part::Recover | Part::Rollback | Part::AutoRemove => density / 2.0,

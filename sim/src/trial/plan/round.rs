@@ -12,7 +12,7 @@ use crate::random::Random;
 use crate::trial::part::{Part, Parts};
 
 /// The operator's parts, each with its highest number of changes in a round.
-const CHANGES: [(Part, u64); 13] = [
+const CHANGES: [(Part, u64); 14] = [
     (Part::Members, 3),
     (Part::Regions, 1),
     (Part::Homes, 2),
@@ -26,6 +26,7 @@ const CHANGES: [(Part, u64); 13] = [
     (Part::AutoRemove, 1),
     (Part::SickNode, 1),
     (Part::Overload, 1),
+    (Part::Failover, 1),
 ];
 /// For how many seconds after the faults the users accompany an operator who is late.
 const LATE_SECONDS: u64 = 30;

@@ -58,7 +58,7 @@ impl Rule {
     }
 
     /// Returns the number of replicas, unless the rule names regions.
-    pub(super) fn replicas(&self) -> Option<u8> {
+    pub(in crate::trial) fn replicas(&self) -> Option<u8> {
         match self.settings[..] {
             [Setting::Replicas(replicas)] => Some(replicas),
             _ => None,
@@ -77,6 +77,9 @@ impl fmt::Display for Rule {
         match self.replicas() {
             Some(replicas) => write!(f, "--replicas {replicas}")?,
             None => write!(f, "--replicas {}", regions.join(","))?,
+        }
+        if self.regional.survives_region {
+            f.write_str(" --survive region")?;
         }
         let mut serial = self.regional.serial.iter();
         serial.try_for_each(|serial| write!(f, " --serial {serial}"))

@@ -248,6 +248,13 @@ fn own_region(
     let near = cx.placement.near(list, cx.me);
     let (name, region) = names(keyspace, cx);
     if near.and(list.quorums.target()).is_empty() {
+        let suspension = cx.placement.topology().suspension_of(keyspace);
+        if suspension.is_some_and(|it| it.region == region) {
+            let message = format!(
+                "`{name}` was failed over, and has no replicas in the region {region:?} until `dunlin region restore`"
+            );
+            return Err(Outcome::because(Status::Unavailable, message));
+        }
         let message = format!(
             "the key has no replica in the region {region:?}: use a level that is not local, or name the region in `dunlin keyspace alter {name} --replicas`"
         );

@@ -7,13 +7,18 @@ use crate::core::outbox::Outbox;
 
 impl Gossip {
     /// The other members whose clocks count. New and leaving ones may never run, or never again.
+    /// Suspended ones count only for each other.
     fn other_clocks(&self) -> Vec<NodeId> {
-        let staying = self
-            .placement()
-            .topology()
-            .staying()
-            .map(|member| member.id);
-        staying.filter(|node| *node != self.me).collect()
+        let topology = self.placement().topology();
+        let mut clocks = Vec::from_iter(topology.active().map(|it| it.id));
+        if topology
+            .suspension()
+            .is_some_and(|it| topology.is_in(self.me, &it.region))
+        {
+            clocks = topology.staying().map(|it| it.id).collect();
+        }
+        clocks.retain(|node| *node != self.me);
+        clocks
     }
 
     /// Tells the timekeeper whose clocks count under the present topology.

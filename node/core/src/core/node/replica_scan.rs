@@ -40,6 +40,24 @@ impl Node {
         }
     }
 
+    /// Shows a client what the node held before a failover.
+    pub(super) fn show_abandoned(
+        &mut self,
+        now: Now,
+        to: ReplyTo,
+        scan: ReplicaScan,
+        out: &mut dyn Outbox,
+    ) {
+        self.gossip.topologies.find_leftovers(self.replica.engine());
+        let (topology, holdings) = (self.gossip.placement().topology(), self.gossip.holdings());
+        if let Err(refusal) =
+            self.replica
+                .show_abandoned(topology, holdings, Asker::Client(to), scan)
+        {
+            self.reply_page(now, to, refusal, out);
+        }
+    }
+
     /// Gives the replica's reply to the client.
     pub(super) fn reply_page(
         &self,

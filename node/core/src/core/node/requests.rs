@@ -40,6 +40,7 @@ impl Node {
             | ClientRequest::Count(..)
             | ClientRequest::Feed(_)
             | ClientRequest::Follow(..)
+            | ClientRequest::ChangeRegion(..)
             | ClientRequest::EditKeyspace(..)
             | ClientRequest::SetAutoRemove(..)
             | ClientRequest::ConfigureKeyspace(..)
@@ -234,6 +235,10 @@ impl Node {
                 self.reply_client(now, to, status, out);
             }
             ClientRequest::ReplicaScan(scan) => self.show_replica(now, to, scan, out),
+            ClientRequest::Abandoned(scan) => self.show_abandoned(now, to, scan, out),
+            ClientRequest::ChangeRegion(change, epoch) => self.with_jobs(now, out, |jobs, cx| {
+                jobs.topology.want_region(change, waiter(Some(epoch)), cx)
+            }),
             ClientRequest::Join(joining) => {
                 if !out.admit(to, joining) {
                     let why = "this node is not accepting joins at the moment";

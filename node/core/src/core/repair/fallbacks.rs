@@ -31,7 +31,8 @@ pub(super) fn unit_of((partition, stored): Pair) -> Unit {
 }
 
 impl Fallbacks {
-    /// Whether forgotten data have to stay. On a full disk the copy needs their space.
+    /// Whether forgotten data have to stay. On a full disk the copy needs their space. What a
+    /// failover has abandoned stays in any case, until it is exported.
     pub(super) fn keeps(&self, pair: Pair, me: NodeId, topology: &Topology, is_full: bool) -> bool {
         let Unit {
             keyspace,
@@ -40,7 +41,10 @@ impl Fallbacks {
         let replicas = topology.replicas(keyspace, partition);
         let is_copying =
             keyspace != KeyspaceId::TOPOLOGY && replicas.is_some_and(|it| it.is_copying(me));
-        self.wanted.contains(&pair) || is_copying && !is_full
+        let is_abandoned = topology
+            .suspension_of(keyspace)
+            .is_some_and(|it| topology.is_in(me, &it.region));
+        is_abandoned || self.wanted.contains(&pair) || is_copying && !is_full
     }
 
     /// Has these fallbacks restored, unless they were before.

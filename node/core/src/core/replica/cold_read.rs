@@ -56,6 +56,8 @@ pub(crate) enum Work {
     },
     /// Reads a page of keys.
     Page { asker: Asker, scan: ReplicaScan },
+    /// Reads a page of what abandoned replicas have stored since this time.
+    Abandoned(Asker, ReplicaScan, dunlin_protocol::Millis),
     /// Reads a share of a sorted page or a count, unless that was refused.
     Gather {
         asker: Asker,
@@ -134,6 +136,7 @@ pub(crate) enum Done {
         scan: ReplicaScan,
         page: Result<(PeerReplyBody, Position), PeerReplyBody>,
     },
+    Abandoned(Asker, PeerReplyBody),
     Gathered {
         asker: Asker,
         gather: Gather,
@@ -228,6 +231,13 @@ impl ColdRead {
             } => {
                 let reply = reply.show(|want| reading.view(key_of(&call), &entry, want));
                 shown(asker, call, reply.map(|reply| (reply, entry.position)))
+            }
+            Work::Abandoned(asker, scan, since) => {
+                let page = reading.abandoned(&scan, since);
+                Done::Abandoned(
+                    asker,
+                    page.map_or_else(Unread::into_refusal, PeerReplyBody::Page),
+                )
             }
             Work::Page { asker, scan } => {
                 let page = reading.page(&scan).map_err(Unread::into_refusal);

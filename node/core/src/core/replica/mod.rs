@@ -5,6 +5,7 @@
 //! The replica never waits for the disk. It defers such work as a [`ColdRead`], which other threads
 //! carry out.
 
+mod abandoned;
 mod apply;
 mod batch;
 mod bulk;
@@ -354,6 +355,7 @@ impl Replica {
             Done::Ingest(ingest, prepared) => {
                 return self.resume_ingest(wall, placement, clock, ingest, prepared);
             }
+            Done::Abandoned(asker, reply) => return Some((asker, reply)),
             Done::Batch(batch) => return self.resume_batch(wall, placement, clock, batch),
             Done::Checked { .. }
             | Done::BatchChecked { .. }

@@ -23,6 +23,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use dunlin_membership::{Chore, TopologyError, decode_extended};
+use dunlin_protocol::message::RegionChange;
 use dunlin_protocol::{
     Action, Attributes, Change, Condition, Content, Epoch, Extended, Key, KeyspaceId, Mark, Moving,
     Mutation, NodeId, OpId, Outcome, Status, Tick, Topology, Version,
@@ -60,6 +61,7 @@ enum Task {
     Change(Change, ExtendedSettings),
     Rename(KeyspaceId, String),
     LeaveRegion(KeyspaceId, String),
+    Region(RegionChange),
     Chore(Chore),
     AutoRemove(auto_remove::Edit),
     /// Frees the former names that no quorum goes by any more.
@@ -222,6 +224,16 @@ impl Reconfigurer {
             _ => return answer(Some(to), Outcome::of(Status::InvalidArgument), cx),
         };
         self.want(task, Some(to), cx);
+    }
+
+    /// Takes the failover or restore of a region.
+    pub(crate) fn want_region(
+        &mut self,
+        change: RegionChange,
+        to: Waiter,
+        cx: &mut JobContext<'_, '_>,
+    ) {
+        self.want(Task::Region(change), Some(to), cx);
     }
 
     fn want(&mut self, task: Task, to: Option<Waiter>, cx: &mut JobContext<'_, '_>) {

@@ -3,7 +3,8 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use dunlin_membership::{Losses, leave_region, next_topology_with};
+use dunlin_membership::{Losses, change_region, leave_region, next_topology_with};
+use dunlin_protocol::message::RegionChange;
 use dunlin_protocol::{Change, Extended, Millis, NodeId, Outcome, Status, Topology};
 
 use super::{Task, Waiter, Wanted, auto_remove, extending, lost, renames};
@@ -51,6 +52,7 @@ impl Plan {
             Task::LeaveRegion(keyspace, region) => {
                 leave_region(present, *keyspace, region).map(extend)
             }
+            Task::Region(change) => change_region(present, change, self.now).map(extend),
             Task::Chore(chore) => chore.next_topology(present).map(extend),
             Task::AutoRemove(edit) => edit.apply(whole),
             Task::FreeNames => Ok(renames::free_names(whole, &self.fenced, self.now)),
@@ -62,11 +64,19 @@ impl Plan {
             let message = "the topology has changed meanwhile: try again";
             return Err(Outcome::because(Status::StaleEpoch, message));
         }
+        if let Task::Region(RegionChange::FailOver { region, .. }) = &self.task
+            && let Some(node) = self.alive.iter().find(|it| present.is_in(**it, region))
+        {
+            let message = format!("the region {region:?} is not down: node {node} is alive");
+            return Err(Outcome::because(Status::PreconditionFailed, message));
+        }
         let is_alive = |node| self.alive.contains(&node);
         let missing = |it: &Topology| Losses::with_only(it, is_alive).missing_quorums();
         let is_alter = matches!(
             self.task,
-            Task::Change(Change::AlterKeyspace { .. }, _) | Task::LeaveRegion(..)
+            Task::Change(Change::AlterKeyspace { .. }, _)
+                | Task::LeaveRegion(..)
+                | Task::Region(RegionChange::Restore { .. })
         );
         if is_alter && missing(&next.topology) > missing(present) {
             let message = "partitions would have no quorum, because nodes are down or their disks fail: start or replace those first";

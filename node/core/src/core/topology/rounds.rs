@@ -4,8 +4,9 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use dunlin_membership::{Chore, system_awaits_witness};
 use dunlin_protocol::message::PeerRequest;
-use dunlin_protocol::{Change, Holder, Moving, NodeId, Tick};
+use dunlin_protocol::{Change, Holder, Moving, NodeId, Serial, Tick, Version};
 
 use super::soundness::REPORTED_WITHIN;
 use super::{Reconfigurer, Step};
@@ -65,6 +66,17 @@ impl Reconfigurer {
             self.next_change(cx);
         }
         self.rely_on_healthy_replicas(cx);
+        let topology = cx.placement.topology();
+        if cx
+            .placement
+            .extension()
+            .is_some_and(|it| it.version >= Version::FAILOVER)
+            && system_awaits_witness(topology)
+            && topology.staying().all(|it| cx.peers.is_working(it.id))
+            && cx.clock.is_confirmed()
+        {
+            self.want_chore(Chore::EnlistWitness, cx);
+        }
     }
 
     fn see_to_drops(&mut self, cx: &mut JobContext<'_, '_>) {
@@ -175,7 +187,12 @@ impl Reconfigurer {
             let copied = copied
                 .iter()
                 .filter_map(|holder| list.number_of(holder.node));
-            missing.is_empty() && list.quorums.of_new().is_quorum(copied.collect())
+            let rule = &topology.assignments[usize::from(moving.assignment)].replication;
+            missing.is_empty()
+                && list
+                    .quorums
+                    .to_finish(rule.serial == Serial::Off)
+                    .is_quorum(copied.collect())
         };
         let copied = self.copied.iter().filter(is_finished);
         copied.map(|(moving, _)| *moving).collect()

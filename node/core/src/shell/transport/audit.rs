@@ -8,7 +8,7 @@ use std::cell::RefCell;
 use std::net::IpAddr;
 
 use bytes::Bytes;
-use dunlin_protocol::message::{ClientRequest, ReplyBody, Upgrade};
+use dunlin_protocol::message::{ClientRequest, RegionChange, ReplyBody, Upgrade};
 use dunlin_protocol::{
     Action, Change, Condition, Content, ExtendedSettings, KeyspaceEdit, KeyspaceId, Member,
     MemberChange, Mutation, NodeId, Operation, Outcome, Rights, Setting, Stamp, Status, Token,
@@ -294,6 +294,12 @@ fn of_request(request: &ClientRequest, name: &dyn Fn(KeyspaceId) -> String) -> O
         ClientRequest::SetAutoRemove(millis, _) => {
             Entry::new("auto-remove.set", "", format!("after_millis={millis}"))
         }
+        ClientRequest::ChangeRegion(RegionChange::FailOver { region, to, .. }, _) => {
+            Entry::new("region.failover", region, format!("to={to}"))
+        }
+        ClientRequest::ChangeRegion(RegionChange::Restore { region, .. }, _) => {
+            Entry::new("region.restore", region, "")
+        }
         ClientRequest::AcceptClock => Entry::new("clock.accept", "", ""),
         ClientRequest::LearnTopology(_) => Entry::new("topology.learn", "", ""),
         ClientRequest::Drain(true) => Entry::new("member.drain", "", ""),
@@ -388,7 +394,14 @@ fn keyspace(settings: &[Setting], extended: &ExtendedSettings) -> String {
     let kept = extended
         .keep_deleted_millis
         .map(|it| format!("keep_deleted_millis={it}"));
-    words(settings.chain(placed).chain(serial).chain(kept))
+    let survive = regions.survives_region.then(|| "survive=region".to_owned());
+    words(
+        settings
+            .chain(placed)
+            .chain(serial)
+            .chain(survive)
+            .chain(kept),
+    )
 }
 
 /// Joins words by spaces. A client may send far more than an entry can show.

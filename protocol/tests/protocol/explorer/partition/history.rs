@@ -78,6 +78,10 @@ pub(super) struct History {
     pub(super) accepted: BTreeMap<Stamp, OpId>,
     /// Whether a loss was accepted. Local reads may then meet replicas that still copy.
     pub(super) has_lost: bool,
+    /// The placement number of the last failover of a quorum. Lower numbers promise nothing.
+    pub(super) failed_over: usize,
+    /// The writes that began under a lower number, after all survivors had learned that one.
+    pub(super) abandoned: Vec<OpId>,
     /// Whether a proposer ever worked on each key.
     pub(super) was_serial: [bool; KEYS],
     /// When a replica last dropped each key.

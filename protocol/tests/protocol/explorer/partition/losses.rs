@@ -47,6 +47,10 @@ impl World {
         self.tasks.iter_mut().for_each(|task| task.work = None);
         // Until then a node would vouch for watermarks from before the loss.
         self.spread();
+        self.keep_what_survives();
+    }
+
+    pub(super) fn keep_what_survives(&mut self) {
         let mut kept = Vec::new();
         for key in 0..KEYS {
             let members = self.placement.members().iter();

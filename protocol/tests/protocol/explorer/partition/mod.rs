@@ -11,10 +11,12 @@
 //! without any read, and must forget every key that has no value.
 //!
 //! `schedule.rs` generates random schedules. `needed.rs` and `needed_in_regions.rs` have, for each
-//! [`Rule`], a schedule that goes wrong without it. `losses.rs` gives up and salvages replicas.
+//! [`Rule`], a schedule that goes wrong without it. `losses.rs` gives up and salvages replicas,
+//! and `failover.rs` gives up a region that keeps running.
 
 mod catch_up;
 mod ending;
+mod failover;
 mod history;
 mod losses;
 mod needed;
@@ -96,7 +98,11 @@ enum Rule {
     CopyAsksRegions,
     /// In `off`, `fresh` covers half of each region.
     FreshCoversRegions,
-    /// FINISH needs a majority of each region whose replicas change, or that stops deciding alone.
+    /// A replica that returns after a failover begins empty.
+    ReturnsEmpty,
+    /// A region that has a quorum on its own must be stopped, or else its writes are lost.
+    MajorityIsFenced,
+    /// FINISH needs a part of each region whose replicas change, or that stops deciding alone.
     FinishNeedsRegions,
     /// While a region stops deciding alone, its local reads leave no pending proposal out.
     LocalReadsHeedPendings,
@@ -127,6 +133,8 @@ enum Violation {
     Proposer,
     /// A replica holds a write that was refused.
     Refusal,
+    /// A replica holds a write that an old home took after its failover.
+    Returned,
 }
 
 /// How many schedules CI runs.

@@ -210,6 +210,20 @@ fn the_new_replicas_of_a_region_have_not_copied() {
     );
 }
 
+#[test]
+fn half_of_a_changing_region_must_have_copied_and_is_enough() {
+    for copiers in [&[F, G, H][..], &[D, F, G, H]] {
+        let mut w = World::in_regions(([A, B, F, G, H].into_iter().collect(), Global), None, true);
+        w.run(Put, EachQuorum, ALL);
+        w.alter(&[D, E, F, G, H], Global);
+        w.copy_and_finish(copiers, ALL);
+        assert_eq!(w.placement.is_changing, !copiers.contains(&D));
+        w.run(Get, LocalQuorum, &[E, D]);
+        w.end();
+        assert_eq!(w.history.violation, None);
+    }
+}
+
 /// The home acknowledges a write at `local-quorum` that is only a pending proposal, then moves.
 fn move_a_home_with_pendings(w: &mut World) {
     w.run(Put, Level::Serial, TWO_REGIONS);

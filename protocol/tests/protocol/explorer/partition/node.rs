@@ -102,6 +102,10 @@ impl Node {
         self.broken != Some(rule)
     }
 
+    pub(super) fn is_member(&self) -> bool {
+        self.placement.members().contains(self.me)
+    }
+
     pub(super) fn wall(&self, now: Millis) -> Millis {
         Millis(now.0.saturating_add_signed(self.offset))
     }
@@ -121,7 +125,7 @@ impl Node {
         }
         self.placement = placement;
         let is_new = |node| placement.since(node) != known.since(node);
-        if is_new(self.me) {
+        if is_new(self.me) && self.keeps(Rule::ReturnsEmpty) {
             self.registers = Default::default();
             self.undo.clear();
             self.undecided.clear();

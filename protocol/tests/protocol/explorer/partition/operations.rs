@@ -101,6 +101,11 @@ impl World {
                 let stored = mutation.stored(op_id);
                 let (content, expires_at) = stored.unwrap_or((Content::Tombstone, Millis::NONE));
                 let expiry = Some(expires_at).filter(|at| at.is_some());
+                let is_informed =
+                    |it: usize| self.nodes[it].placement.number >= self.history.failed_over;
+                if !is_informed(node) && self.survivors.iter().all(is_informed) {
+                    self.history.abandoned.push(op_id);
+                }
                 self.history.writes.push(Written {
                     key,
                     op_id,
@@ -418,10 +423,16 @@ impl World {
         }
         let mut writes = self.history.writes.iter_mut();
         let write = writes.find(|write| write.op_id == it.op_id);
-        write.expect("it was noted").acknowledged = Some(self.now);
+        match write.expect("it was noted") {
+            write if write.number < self.history.failed_over => self.meet(Case::SplitBrain),
+            write => write.acknowledged = Some(self.now),
+        }
     }
 
     fn answer(&mut self, task: usize, it: &Operation, head: &RecordHead, is_live: bool) {
+        if self.tasks[task].placement.number < self.history.failed_over {
+            return;
+        }
         let seen = Seen {
             key: it.key,
             began: it.began,

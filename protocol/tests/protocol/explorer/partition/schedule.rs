@@ -17,6 +17,8 @@ const STEPS: usize = 700;
 pub(super) const BLOCKS: u64 = 1 << 36;
 /// In seeds with this bit, replicas are given up or salvaged, and some writes are conditional.
 pub(super) const LOSSES: u64 = 1 << 37;
+/// In seeds with this bit, regions are failed over while they run, and restored.
+pub(super) const FAILOVERS: u64 = 1 << 38;
 
 /// How often things happen in a schedule.
 struct Schedule {
@@ -24,6 +26,9 @@ struct Schedule {
     has_fast_rounds: bool,
     has_blocks: bool,
     has_losses: bool,
+    has_failovers: bool,
+    /// The replicas that the last failover has given up, until they are restored.
+    suspended: ReplicaSet,
     /// Percent of the messages.
     lost: u64,
     slow: u64,
@@ -69,6 +74,8 @@ impl Schedule {
             has_fast_rounds,
             has_blocks: seed & BLOCKS != 0,
             has_losses: seed & LOSSES != 0,
+            has_failovers: seed & FAILOVERS != 0,
+            suspended: ReplicaSet::EMPTY,
             lost: rng.pick(&[2, 10, 20]),
             slow: rng.pick(&[0, 5, 15]),
             serial: rng.pick(&[0, 0, 15, 60]) + 35 * u64::from(has_fast_rounds),
@@ -100,6 +107,9 @@ impl Schedule {
             }
             if self.has_losses {
                 self.create_blindly(&mut world);
+            }
+            if self.has_failovers {
+                self.fail_over(&mut world);
             }
             if self.has_losses && step >= calm {
                 self.lose(&mut world);
@@ -140,6 +150,33 @@ impl Schedule {
             world.salvage(lost);
         } else {
             world.give_up(lost);
+        }
+    }
+
+    /// Now and then fails a region over, lets it serve a write all the same, or restores it.
+    fn fail_over(&mut self, world: &mut World) {
+        let suspended = self.suspended;
+        match (suspended.iter().next(), self.rng.below(200)) {
+            (None, 0) => {
+                let region = self.rng.below(REGIONS);
+                self.suspended = world.fail_over(region);
+                self.island = nodes_in(region);
+            }
+            (Some(node), 0) => {
+                let home = region_of(node);
+                world.restore(
+                    suspended,
+                    self.rng.pick(&[Serial::Global, Serial::Home(home)]),
+                );
+                self.suspended = ReplicaSet::EMPTY;
+            }
+            (Some(node), 1..8) if world.nodes[node].confirmed.is_some() => {
+                let (task, key) = (world.tasks.len(), self.rng.below(KEYS));
+                self.write(world, node, key);
+                // Its messages to the survivors stay in flight.
+                world.flow(|it| it.task == task && suspended.contains(it.replica));
+            }
+            _ => {}
         }
     }
 

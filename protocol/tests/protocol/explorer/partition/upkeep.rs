@@ -121,7 +121,7 @@ impl World {
             self.placement.quorums.in_regions(&[(); MAX_NODES])
         };
         let copied = self.placement.replicas_of(self.copied);
-        quorums.of_new().is_quorum(copied)
+        quorums.to_finish(self.placement.is_off).is_quorum(copied)
     }
 
     /// Finishes the change, if it may.
@@ -132,6 +132,14 @@ impl World {
         self.meet(Case::Finished);
         if self.replicas.is_some() {
             self.meet_finish();
+            if !self
+                .placement
+                .quorums
+                .of_new()
+                .is_quorum(self.placement.replicas_of(self.copied))
+            {
+                self.meet(Case::FinishedWithHalf);
+            }
             self.make_move(Replicas::finish);
         } else {
             self.place(self.placement.settle_on(self.placement.new));

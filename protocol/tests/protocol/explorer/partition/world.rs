@@ -103,6 +103,14 @@ pub(super) enum Case {
     Withdrawn,
     /// Only some survivors of a loss held an acknowledged fast proposal.
     FastSurvived,
+    /// A region with at most half of the votes was failed over.
+    LosslessFailover,
+    /// An old home acknowledged a write after its failover.
+    SplitBrain,
+    /// A region was restored before the survivors had copied the partition.
+    RestoredEarly,
+    /// Only half of a changing region had copied at FINISH.
+    FinishedWithHalf,
 }
 
 impl Case {
@@ -134,6 +142,8 @@ pub(super) struct World {
     pub(super) replicas: Option<Replicas>,
     /// The members of New that have copied under it.
     pub(super) copied: ReplicaSet,
+    /// The replicas that the last failover of a quorum has kept.
+    pub(super) survivors: ReplicaSet,
     pub(super) nodes: Vec<Node>,
     pub(super) tasks: Vec<Task>,
     pub(super) messages: Vec<Message>,
@@ -161,6 +171,7 @@ impl World {
             placement,
             replicas: None,
             copied: ReplicaSet::EMPTY,
+            survivors: ReplicaSet::EMPTY,
             nodes: (0..nodes).map(node).collect(),
             tasks: Vec::new(),
             messages: Vec::new(),
@@ -305,6 +316,12 @@ impl World {
     /// No watermark lies: a replica holds the writes that its watermarks promise, or newer ones.
     fn check_watermarks(&mut self, node: usize) {
         let (node, history) = (&self.nodes[node], &mut self.history);
+        if node.placement.number < history.failed_over {
+            return;
+        }
+        let mut held = node.registers.iter().map(|it| it.head().op_id);
+        let has_returned = node.is_member() && held.any(|it| history.abandoned.contains(&it));
+        history.require(!has_returned, Violation::Returned);
         let (fresh, complete) = (node.fresh(), node.complete());
         for key in 0..KEYS {
             let head = node.registers[key].head();

@@ -100,7 +100,7 @@ public sealed class Keyspace permits Dunlin {
     append(Bytes.of(key), Bytes.of(value), options);
   }
 
-  /** Changes a value's expiry to that of {@link Option#ttl} or {@link Option#noTtl}. */
+  /** Changes a value's expiry as set by {@link Option#ttl} or {@link Option#noTtl}. */
   public void expire(Bytes key, Option... options) {
     Writes.write(scope, Op.expire(key, options));
   }

@@ -66,7 +66,7 @@ public final class Op {
     return new Op("append", key, Objects.requireNonNull(value, "value"), APPEND, options);
   }
 
-  /** Changes the expiry to that of {@link Option#ttl} or {@link Option#noTtl}. */
+  /** Changes the expiry as set by {@link Option#ttl} or {@link Option#noTtl}. */
   public static Op expire(Bytes key, Option... options) {
     var op = new Op("expire", key, null, EXPIRE, options);
     if (!op.options.has("ttl")) {

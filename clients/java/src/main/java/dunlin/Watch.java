@@ -165,7 +165,7 @@ public final class Watch implements AutoCloseable {
       return Optional.of(listed);
     }
     try {
-      // An event comes from one replica, which may be ahead of those of a read.
+      // An event comes from one replica, which may be ahead of a read's replicas.
       return atLeast(scope, listed).or(() -> newest(listed));
     } catch (DunlinException e) {
       // Resuming repeats the event unless the value is gone, or fails if access is gone.

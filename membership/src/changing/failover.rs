@@ -1,0 +1,129 @@
+//! Fails a region over, and restores it (docs/protocol.md 2.10).
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use dunlin_protocol::message::RegionChange;
+use dunlin_protocol::{Epoch, Failover, KeyspaceId, Millis, RegionOutage, Serial, Topology};
+
+use super::{ChangeError, follow, retarget};
+
+/// Returns the topology that follows `topology` with this change, or `None` if nothing changes.
+pub fn change_region(
+    topology: &Topology,
+    change: &RegionChange,
+    now: Millis,
+) -> Result<Option<Topology>, ChangeError> {
+    follow(topology, |next| match change {
+        RegionChange::FailOver { region, to, plan } => fail_over(next, region, to, plan, now),
+        RegionChange::Restore { region, exported } => restore(next, region, *exported),
+        _ => Ok(()),
+    })
+}
+
+fn fail_over(
+    next: &mut Topology,
+    region: &str,
+    to: &str,
+    plan: &BTreeMap<KeyspaceId, (RegionOutage, Millis)>,
+    now: Millis,
+) -> Result<(), ChangeError> {
+    if let Some(other) = next.suspension().filter(|it| it.region != region) {
+        return Err(ChangeError::Suspended(other.region.clone()));
+    }
+    if to == region || !next.staying().any(|it| it.region == to && it.weight > 0) {
+        return Err(ChangeError::Outdated(format!(
+            "the region {to:?} cannot take over"
+        )));
+    }
+    let members = next.members.iter().filter(|it| it.region == region);
+    let gone = Vec::from_iter(members.map(|it| it.id));
+    for place in BTreeSet::from_iter(next.live_keyspaces().map(|it| it.assignment)) {
+        let outage = next.outage(&next.assignments[usize::from(place)], region);
+        if !outage.needs_failover() {
+            continue;
+        }
+        let mut failover = Failover::default();
+        (failover.region, failover.epoch) = (region.to_owned(), next.epoch);
+        (failover.at, failover.complete) = (now, now);
+        for keyspace in next.live_keyspaces().filter(|it| it.assignment == place) {
+            let Some((_, complete)) = plan.get(&keyspace.id).filter(|it| it.0 >= outage) else {
+                let why = format!("`{}` would lose more than the plan says", keyspace.name);
+                return Err(ChangeError::Outdated(why));
+            };
+            failover.complete = failover.complete.min(*complete);
+        }
+        let assignment = &mut next.assignments[usize::from(place)];
+        let rule = &mut assignment.replication;
+        let earlier = rule.failover.as_ref().filter(|it| it.region == region);
+        failover.was_home = earlier.is_some_and(|it| it.was_home);
+        if matches!(&rule.serial, Serial::Home(home) if home == region) {
+            failover.was_home = true;
+            rule.serial = match rule.regions.get_key_value(to) {
+                Some((to, _)) => Serial::Home(to.clone()),
+                None => Serial::Global,
+            };
+        }
+        rule.failover = Some(failover);
+        for replicas in &mut assignment.partitions {
+            replicas.give_up(next.epoch, &gone);
+        }
+    }
+    retarget(next)
+}
+
+fn restore(next: &mut Topology, region: &str, exported: Epoch) -> Result<(), ChangeError> {
+    let Some(latest) = next.suspension().filter(|it| it.region == region) else {
+        return Ok(());
+    };
+    if latest.epoch > exported {
+        let why = "more keyspaces were failed over during the export";
+        return Err(ChangeError::Outdated(why.to_owned()));
+    }
+    let rules = next.assignments.iter_mut().map(|it| &mut it.replication);
+    for failover in rules.filter_map(|it| it.failover.as_mut()) {
+        failover.is_restoring = true;
+    }
+    Ok(())
+}
+
+/// Ends the failovers whose region has copied everything or has left, and moves homes back.
+pub(super) fn conclude(before: &Topology, next: &mut Topology) -> Result<(), ChangeError> {
+    if before.suspension().is_some() && next.suspension().is_none() {
+        retarget(next)?;
+    }
+    let mut has_ended = false;
+    for assignment in &mut next.assignments {
+        let rule = &mut assignment.replication;
+        let Some(failover) = &rule.failover else {
+            continue;
+        };
+        let mut members = next
+            .members
+            .iter()
+            .filter(|it| it.region == failover.region);
+        let is_copied =
+            failover.is_restoring && assignment.partitions.iter().all(|it| it.new.is_none());
+        if !is_copied && members.clone().next().is_some() {
+            continue;
+        }
+        if failover.was_home
+            && rule.regions.contains_key(&failover.region)
+            && members.any(|it| it.weight > 0 && !it.is_leaving)
+        {
+            rule.serial = Serial::Home(failover.region.clone());
+        }
+        (rule.failover, has_ended) = (None, true);
+    }
+    if has_ended { retarget(next) } else { Ok(()) }
+}
+
+/// Notes that the survivors of a failover may have lost writes that the region still has.
+pub(super) fn forget_watermarks(next: &mut Topology) {
+    let rules = next.assignments.iter_mut().map(|it| &mut it.replication);
+    for failover in rules.filter_map(|it| it.failover.as_mut()) {
+        failover.complete = Millis::NONE;
+    }
+}
+
+#[cfg(test)]
+mod tests;

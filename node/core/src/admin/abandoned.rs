@@ -1,0 +1,289 @@
+//! [`Abandoned`]: lists the writes that only a suspended region has, and then restores the region.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::Arc;
+
+use bytes::Bytes;
+use dunlin_client::{Client, NodeId, boxed, join_all, retry};
+use dunlin_protocol::message::{PageEntry, RegionChange, ReplicaPage, Unit};
+use dunlin_protocol::register::{RecordView, View};
+use dunlin_protocol::{
+    ChunkKey, Consistency, Content, Epoch, Key, Keyspace, Level, Manifest, Millis, PartitionId,
+    RecordHead, Stamp, Topology,
+};
+
+use super::AdminError;
+use super::failover::check_name;
+use super::members::CHANGE_TIMEOUT;
+use super::regions::members_of;
+
+/// Maximum number of keys that are compared with the cluster concurrently.
+const BATCH: usize = 128;
+
+/// A suspended region.
+#[derive(Debug)]
+pub struct Abandoned {
+    topology: Arc<Topology>,
+    region: String,
+    /// The epoch of its latest failover.
+    pub epoch: Epoch,
+    /// The members whose writes are listed.
+    pub nodes: BTreeSet<NodeId>,
+}
+
+/// A write that the cluster may lack.
+#[derive(Debug)]
+#[non_exhaustive]
+pub struct LostWrite {
+    /// Its key.
+    pub key: Key,
+    /// Its version and expiry.
+    pub head: RecordHead,
+    /// Its value or tombstone.
+    pub content: Content,
+    /// Whether it must not be applied unseen: the cluster may have a later write, or the key had a
+    /// write in flight, which may have failed.
+    pub needs_review: bool,
+}
+
+/// Lists the lost writes of one keyspace, by merging the pages of all nodes.
+#[derive(Debug)]
+pub struct LostWrites<'a> {
+    of: &'a Abandoned,
+    keyspace: &'a Keyspace,
+    client: Client,
+    /// Each node's unread entries, and whether they are its last.
+    pages: BTreeMap<NodeId, (VecDeque<PageEntry>, bool)>,
+    /// The last key that was compared.
+    after: Option<(PartitionId, Key)>,
+}
+
+impl Abandoned {
+    /// Returns `None` if the region is not suspended.
+    pub async fn find(client: &Client, region: &str) -> Result<Option<Self>, AdminError> {
+        client.refresh_topology().await?;
+        let topology = client.confirm_topology().await;
+        check_name(&topology, region)?;
+        let epoch = topology
+            .suspension()
+            .filter(|it| it.region == region)
+            .map(|it| it.epoch);
+        Ok(epoch.map(|epoch| Self {
+            nodes: members_of(&topology, region, |it| {
+                !topology.newcomers.contains_key(&it.id)
+            }),
+            region: region.to_owned(),
+            topology,
+            epoch,
+        }))
+    }
+
+    /// The keyspaces that were failed over.
+    pub fn keyspaces(&self) -> impl Iterator<Item = &Keyspace> {
+        let all = self.topology.live_keyspaces();
+        all.filter(|it| self.topology.suspension_of(it.id).is_some())
+    }
+
+    /// Begins to list the lost writes of a keyspace.
+    pub fn writes<'a>(&'a self, client: &Client, keyspace: &'a Keyspace) -> LostWrites<'a> {
+        LostWrites {
+            of: self,
+            keyspace,
+            client: client.in_keyspace(&keyspace.name).pinned_to(keyspace.id),
+            pages: self
+                .nodes
+                .iter()
+                .map(|it| (*it, Default::default()))
+                .collect(),
+            after: None,
+        }
+    }
+
+    /// Gives the region new replicas, which erases the abandoned ones. The caller must have stored
+    /// the lost writes of all keyspaces durably.
+    pub async fn restore(&self, client: &Client) -> Result<(), AdminError> {
+        let change = RegionChange::Restore {
+            region: self.region.clone(),
+            exported: self.epoch,
+        };
+        let is_made = |it: &Topology| it.suspension().is_none();
+        Ok(client
+            .change_region(&change, CHANGE_TIMEOUT, is_made)
+            .await?)
+    }
+}
+
+impl LostWrites<'_> {
+    /// Returns the next writes, which may be none, or `None` at the end.
+    pub async fn next(&mut self) -> Result<Option<Vec<LostWrite>>, AdminError> {
+        let needs_page = |it: &(VecDeque<_>, bool)| it.0.is_empty() && !it.1;
+        for node in &self.of.nodes {
+            if needs_page(&self.pages[node]) {
+                let page = self.page(*node, None).await?;
+                self.pages.insert(*node, (page.entries.into(), page.done));
+            }
+        }
+        let mut keys = Vec::new();
+        while keys.len() < BATCH && !self.pages.values().any(needs_page) {
+            let fronts = self.pages.values().filter_map(|it| it.0.front());
+            let Some(least) = fronts.map(|it| (it.partition, it.key.clone())).min() else {
+                break;
+            };
+            let holders = self
+                .pages
+                .values_mut()
+                .filter(|it| it.0.front().is_some_and(|it| it.key == least.1));
+            let views = holders.filter_map(|it| it.0.pop_front()).map(|it| it.view);
+            keys.push((least.1.clone(), views.collect()));
+            self.after = Some(least);
+        }
+        if keys.is_empty() && self.pages.values().all(|it| it.1) {
+            return Ok(None);
+        }
+        let compared = keys
+            .into_iter()
+            .map(|(key, views)| boxed(self.compare(key, views)));
+        let compared: Result<Vec<_>, _> = join_all(compared.collect()).await.into_iter().collect();
+        Ok(Some(compared?.into_iter().flatten().collect()))
+    }
+
+    /// The number of partitions that are done.
+    pub fn progress(&self) -> u64 {
+        self.after.as_ref().map_or(0, |it| it.0.0.into())
+    }
+
+    /// Reads a chunk of a large value from any node. Returns `None` if no node has a good copy.
+    pub async fn chunk(
+        &self,
+        key: &Key,
+        manifest: &Manifest,
+        index: u32,
+    ) -> Result<Option<Bytes>, AdminError> {
+        let Some((hash, _)) = manifest.chunk(index) else {
+            return Ok(None);
+        };
+        let partition = self
+            .of
+            .topology
+            .partition_of(self.keyspace.id, key.as_bytes());
+        let chunk = ChunkKey {
+            partition,
+            upload: manifest.upload(),
+            index,
+            hash,
+        };
+        let mut result = Ok(None);
+        for node in &self.of.nodes {
+            let page = self.page(*node, Some(&chunk)).await;
+            match page.map(|mut it| it.entries.pop()?.view.record.content) {
+                Ok(Some(Content::Value(bytes, _))) if blake3::hash(&bytes) == hash => {
+                    return Ok(Some(bytes));
+                }
+                Ok(_) => {}
+                Err(error) => result = Err(error),
+            }
+        }
+        result
+    }
+
+    /// Reads a node's next page, or else the page of one chunk.
+    async fn page(
+        &self,
+        node: NodeId,
+        chunk: Option<&ChunkKey>,
+    ) -> Result<ReplicaPage, AdminError> {
+        let (topology, (partition, after)) = (&self.of.topology, self.after.clone().unzip());
+        let unit = Unit {
+            keyspace: self.keyspace.id,
+            partition: partition.unwrap_or(PartitionId(0)),
+        };
+        let read = self.client.abandoned(node, unit, |scan| {
+            scan.epoch = topology.epoch;
+            if let Some(chunk) = chunk {
+                (scan.keyspace, scan.prefix) = (unit.keyspace.chunks(), chunk.to_key().to_bytes());
+                (scan.first, scan.last) = (chunk.partition, chunk.partition);
+            } else {
+                scan.last = PartitionId((topology.partitioning.count() - 1) as u16);
+                scan.after.clone_from(&after);
+            }
+        });
+        read.await
+            .map_err(|it| AdminError::Unexported(node, it.into()))
+    }
+
+    async fn compare(&self, key: Key, views: Vec<View>) -> Result<Vec<LostWrite>, AdminError> {
+        if views
+            .iter()
+            .all(|it| it.record.head.version.is_zero() && it.pending.is_none())
+        {
+            return Ok(Vec::new());
+        }
+        let quorum = Consistency::from(Level::Quorum);
+        let current = retry(|| {
+            self.client
+                .get(key.to_bytes())
+                .consistency(quorum)
+                .version()
+        })
+        .await?;
+        let failover = self.of.topology.suspension_of(self.keyspace.id);
+        let now = self.client.cluster_time().unwrap_or_default();
+        Ok(lost(
+            &key,
+            &views,
+            current,
+            failover.map_or(Millis::NONE, |it| it.at),
+            now,
+        ))
+    }
+}
+
+/// Returns the newest record in a key's views and the proposals above it, unless the cluster has
+/// them. The pair is the cluster's version, and whether it has a value.
+fn lost(
+    key: &Key,
+    views: &[View],
+    (current, is_live): (Stamp, bool),
+    failed_at: Millis,
+    now: Millis,
+) -> Vec<LostWrite> {
+    let Some(top) = views
+        .iter()
+        .max_by_key(|it| (it.ballot, it.record.head.stamp))
+    else {
+        return Vec::new();
+    };
+    let mut pending = Vec::from_iter(
+        views
+            .iter()
+            .filter_map(|it| it.pending.as_ref())
+            .filter(|it| it.ballot > top.ballot),
+    );
+    pending.sort_by_key(|it| it.ballot);
+    let mut records = vec![&top.record];
+    records.extend(pending.iter().map(|it| &it.record));
+    records.dedup_by_key(|it| it.head.version);
+    let known = records.iter().rposition(|it| it.head.version == current);
+    // The cluster may have had the write, deleted it, and collected the tombstone.
+    let may_be_collected =
+        current.is_zero() && now.since(failed_at) > dunlin_protocol::Times::default().grace / 2;
+    let is_unclear = records.len() > 1 || current.wall() >= failed_at || may_be_collected;
+    let write = |it: &&RecordView| {
+        let matters = !it.head.version.is_zero() && (is_live || it.head.is_live(now));
+        matters.then(|| LostWrite {
+            key: key.clone(),
+            head: it.head,
+            // The chunks of an expired value may be gone.
+            content: it
+                .content
+                .clone()
+                .filter(|_| it.head.is_live(now))
+                .unwrap_or(Content::Tombstone),
+            needs_review: is_unclear || current > it.head.version,
+        })
+    };
+    records[known.map_or(0, |at| at + 1)..]
+        .iter()
+        .filter_map(write)
+        .collect()
+}

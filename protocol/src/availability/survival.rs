@@ -1,0 +1,79 @@
+//! [`Survival`]: which failures a keyspace survives with its present replicas.
+
+use std::collections::BTreeMap;
+use std::fmt;
+
+use crate::topology::{Assignment, PreferenceList, RegionOutage, Replicas, Topology};
+
+/// Which failures a keyspace survives, if all other members are up.
+#[derive(Clone, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub struct Survival {
+    /// How many nodes may fail, whichever they are, while every key keeps its quorum.
+    pub nodes: usize,
+    /// What the outage of each region does.
+    pub regions: BTreeMap<String, RegionOutage>,
+}
+
+impl Survival {
+    /// Returns what the keyspaces of an assignment survive.
+    pub fn of(topology: &Topology, assignment: &Assignment) -> Self {
+        let spare = |replicas: &Replicas| {
+            let quorums = PreferenceList::new(replicas).quorums;
+            let (need, have) = quorums.count_quorum(quorums.all());
+            have.saturating_sub(need)
+        };
+        let outage = |region: &str| {
+            let can_change = topology
+                .keepers
+                .has_quorum(|it| !topology.is_in(it, region))
+                && topology.suspension().is_none_or(|it| it.region == region);
+            match topology.outage(assignment, region) {
+                it if it.needs_failover() && !can_change => RegionOutage::Unavailable,
+                it => it,
+            }
+        };
+        let regions = topology.regions().into_iter();
+        Self {
+            nodes: assignment.partitions.iter().map(spare).min().unwrap_or(0),
+            regions: regions.map(|it| (it.to_owned(), outage(it))).collect(),
+        }
+    }
+
+    /// Returns [`regions`](Self::regions) in stable words.
+    pub fn words(&self) -> BTreeMap<String, &'static str> {
+        let all = self.regions.iter();
+        all.map(|(name, it)| (name.clone(), it.word())).collect()
+    }
+}
+
+/// Continues after "survives".
+impl fmt::Display for Survival {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.nodes {
+            0 => write!(f, "no node failure")?,
+            1 => write!(f, "any node")?,
+            nodes => write!(f, "any {nodes} nodes")?,
+        }
+        let mut groups = BTreeMap::<_, Vec<_>>::new();
+        for (name, outage) in self.regions.iter().filter(|_| self.regions.len() > 1) {
+            groups.entry(outage).or_default().push(format!("{name:?}"));
+        }
+        for (outage, names) in &groups {
+            let names = match groups.len() {
+                1 => "any region".to_owned(),
+                _ => format!("region {}", names.join(" or ")),
+            };
+            match outage {
+                RegionOutage::Available => write!(f, "; {names}"),
+                RegionOutage::LocalLevels => write!(f, "; {names} at local levels"),
+                RegionOutage::Failover => write!(f, "; {names} after a failover"),
+                RegionOutage::LossyFailover => {
+                    write!(f, "; {names} after a failover that loses recent writes")
+                }
+                RegionOutage::Unavailable => write!(f, "; not {names}"),
+            }?;
+        }
+        Ok(())
+    }
+}
