@@ -73,9 +73,10 @@ def test_redis_py(cluster: Cluster, urls: list[str], protocol: int) -> None:
     assert clients[0].mget("locked", "watched", "lock") == [b"40", b"40", None]
 
 
-def test_limits(cluster: Cluster, urls: list[str]) -> None:
+@pytest.mark.parametrize("strategy", ["fixed-window", "moving-window"])
+def test_limits(cluster: Cluster, urls: list[str], strategy: str) -> None:
     stores = map(limits.storage.storage_from_string, urls)
-    limiters = [limits.strategies.FixedWindowRateLimiter(it) for it in stores]
+    limiters = [limits.strategies.STRATEGIES[strategy](it) for it in stores]
     limit = limits.parse("50/hour")
     hits = while_a_node_dies(cluster, lambda it: limiters[it % 2].hit(limit, "ada"), 80)
     assert hits.count(True) == 50

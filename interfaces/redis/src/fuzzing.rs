@@ -2,7 +2,7 @@
 
 use bytes::{Bytes, BytesMut};
 
-use crate::command::{COMMANDS, Command, Context, Form, Kind, State};
+use crate::command::{COMMANDS, Command, Context, Form, Kind, Request, State};
 use crate::resp::{Limits, Parsed, Parser, Reply};
 use crate::socket::PIECE;
 
@@ -15,6 +15,8 @@ const CONTEXT: Context = Context {
     default_ttl: 0,
     max_value_len: 1_000,
     has_strict_integers: false,
+    has_collections: true,
+    seed: 0,
 };
 
 /// Checks that a stream has the same requests however it is cut, and applies them to one key.
@@ -54,6 +56,14 @@ fn parse(bytes: &[u8], piece_len: usize) -> Vec<Result<Vec<Bytes>, &'static str>
 
 fn apply(words: &[Bytes], state: &mut State) -> Result<(), Reply> {
     let command = &COMMANDS[Command::index_of(words)?];
+    if let Form::Collection(..) = command.form {
+        let request = Request::new(command, words)?;
+        let mut states = vec![state.clone(); request.keys.len()];
+        if request.apply(&mut states, &CONTEXT).is_err() || !request.writes {
+            assert!(states.iter().all(|it| it == state));
+        }
+        *state = states.swap_remove(0);
+    }
     let Form::Keyed(fold, _) = command.form else {
         return Ok(());
     };

@@ -27,6 +27,7 @@ mod session;
 mod socket;
 mod store;
 
+pub use command::value_created_by;
 pub use config::Config;
 #[cfg(feature = "listener")]
 pub use listener::start;

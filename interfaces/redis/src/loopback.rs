@@ -15,7 +15,7 @@ use crate::socket::{PIECE, Socket, Stream};
 const STALL_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A connection that shows replies as text: `+OK`, `-ERR why`, `:1`, `nil`, a string as it is, an
-/// array as `[a b]`, and a map as `{a b}`.
+/// array as `[a b]`, a map as `{a b}`, a set as `(a b)`, and a double as `,1.5`.
 pub struct Caller(BufReader<Box<dyn Stream>>);
 
 impl Service {
@@ -63,7 +63,7 @@ impl Caller {
             let line = line.strip_suffix("\r\n").ok_or(ErrorKind::UnexpectedEof)?;
             let (marker, rest) = line.split_at_checked(1).ok_or(ErrorKind::InvalidData)?;
             let (count, open, close) = match (marker, rest.parse::<usize>()) {
-                ("+" | "-" | ":", _) => return Ok(line.to_owned()),
+                ("+" | "-" | ":" | ",", _) => return Ok(line.to_owned()),
                 ("_" | "$" | "*", Err(_)) => return Ok("nil".to_owned()),
                 ("$" | "=", Ok(len)) => {
                     let mut bytes = vec![0; len + 2];
@@ -71,6 +71,7 @@ impl Caller {
                     return Ok(String::from_utf8_lossy(&bytes[..len]).into_owned());
                 }
                 ("*", Ok(count)) => (count, '[', ']'),
+                ("~", Ok(count)) => (count, '(', ')'),
                 ("%", Ok(count)) => (2 * count, '{', '}'),
                 _ => return Err(ErrorKind::InvalidData.into()),
             };

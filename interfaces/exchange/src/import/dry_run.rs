@@ -6,7 +6,7 @@ use dunlin_protocol::Status;
 
 use super::losses::Losses;
 use super::{Event, Imported};
-use crate::read::{Item, ReadError, Reader};
+use crate::read::{Item, ReadError};
 use crate::writer::Writer;
 
 /// Number of rows from one report of the counts to the next.
@@ -18,7 +18,7 @@ const TOLD_ROWS: u64 = 256;
 /// # Errors
 /// The outer error is that of the output, and the inner one that of the input.
 pub fn dry_run<W: Write>(
-    reader: Reader,
+    reader: impl Iterator<Item = Result<Item, ReadError>>,
     mut writer: Writer<W>,
     mut tell: impl FnMut(Event),
 ) -> io::Result<Result<Imported, ReadError>> {
@@ -30,8 +30,10 @@ pub fn dry_run<W: Write>(
     for item in reader {
         imported.read += u64::from(matches!(item, Ok(Item::Row(..) | Item::Bad(_))));
         match item {
-            Ok(Item::Row(_, row)) => {
-                losses.see(&row, false, &mut tell);
+            Ok(Item::Row(line, row)) => {
+                if line > 0 {
+                    losses.see(&row, false, &mut tell);
+                }
                 is_lock = row.attributes.is_lock();
                 if is_lock {
                     imported.locks += 1;

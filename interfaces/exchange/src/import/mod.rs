@@ -22,7 +22,7 @@ use tokio::task::JoinSet;
 
 use self::losses::Losses;
 use self::store::{Store, Stored};
-use crate::read::{Item, ReadError, Reader, Remark};
+use crate::read::{Item, ReadError, Remark};
 use crate::row::Row;
 
 pub use dry_run::dry_run;
@@ -125,7 +125,7 @@ struct Import<F> {
 pub async fn import(
     client: &Client,
     options: &ImportOptions,
-    reader: Reader,
+    reader: impl Iterator<Item = Result<Item, ReadError>> + Send + 'static,
     tell: impl FnMut(Event),
 ) -> Result<Imported, ImportError> {
     let mut items = read_ahead(reader)?;
@@ -160,7 +160,9 @@ pub async fn import(
 }
 
 /// Reads on a thread of its own, so that a silent pipe does not hold up the connections.
-fn read_ahead(reader: Reader) -> Result<mpsc::Receiver<Queued>, ReadError> {
+fn read_ahead(
+    reader: impl Iterator<Item = Result<Item, ReadError>> + Send + 'static,
+) -> Result<mpsc::Receiver<Queued>, ReadError> {
     let (sender, items) = mpsc::channel(QUEUED);
     let (runtime, budget) = (Handle::current(), Arc::new(Semaphore::new(BUDGET_BYTES)));
     let read = move || {
@@ -199,7 +201,9 @@ impl<F: FnMut(Event)> Import<F> {
             return self.pass_on(item);
         };
         let is_expired = self.store.has_expired(&row);
-        self.losses.see(&row, is_expired, &mut self.tell);
+        if line > 0 {
+            self.losses.see(&row, is_expired, &mut self.tell);
+        }
         let pending = Pending {
             line,
             row,
@@ -317,7 +321,11 @@ impl<F: FnMut(Event)> Import<F> {
             Ok(Stored::Expired) => self.imported.expired += 1,
             Ok(Stored::Lock) => self.imported.locks += 1,
             Err(error) if is_about_row(&error) => {
-                self.bad(error.status(), Remark::new(line, error.to_string()));
+                let remark = match line {
+                    0 => Remark::of_key(pending.row.key.as_bytes(), error.to_string()),
+                    _ => Remark::new(line, error.to_string()),
+                };
+                self.bad(error.status(), remark);
             }
             Err(error) => {
                 let is_first = match self.failure {

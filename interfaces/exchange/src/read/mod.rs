@@ -46,6 +46,7 @@ pub const MAX_ROW_LEN: usize = 8 << 20;
 pub enum Item {
     /// A row, with the line at which it begins. Unless it [is whole](Row::is_whole), the next items
     /// are the parts of its value. A bad row or an error in their place means that it has failed.
+    /// The line is 0 if the row comes from no file.
     Row(u64, Row),
     /// More bytes of the latest row's value.
     Part(Bytes),
@@ -63,6 +64,8 @@ pub struct Remark {
     pub line: u64,
     /// The cause, and what to do. It may quote the file, control characters included.
     pub text: String,
+    /// The key of a row that has no line.
+    pub key: Option<Bytes>,
 }
 
 /// Why the rest of a file cannot be read.
@@ -233,14 +236,32 @@ impl Iterator for Reader {
 }
 
 impl Remark {
-    pub(crate) fn new(line: u64, text: impl Into<String>) -> Self {
+    /// Creates a remark about a line.
+    pub fn new(line: u64, text: impl Into<String>) -> Self {
         let text = text.into();
-        Self { line, text }
+        Self {
+            line,
+            text,
+            key: None,
+        }
+    }
+
+    /// Creates a remark about a row that has no line.
+    pub fn of_key(key: &[u8], text: impl Into<String>) -> Self {
+        Self {
+            key: Some(Bytes::copy_from_slice(key)),
+            ..Self::new(0, text)
+        }
     }
 }
 
 impl fmt::Display for Remark {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if let Some(key) = &self.key {
+            let text =
+                str::from_utf8(key).map_or_else(|_| key.escape_ascii().to_string(), String::from);
+            write!(f, "key `{text:.4096}`: ")?;
+        }
         match self.line {
             0 => f.write_str(&self.text),
             line => write!(f, "line {line}: {}", self.text),
@@ -265,7 +286,8 @@ impl ReadError {
         )
     }
 
-    pub(crate) fn of(line: u64, error: &io::Error) -> Self {
+    /// Describes an error of the input.
+    pub fn of(line: u64, error: &io::Error) -> Self {
         match error.kind() {
             ErrorKind::InvalidData => Self::invalid(line, error.to_string()),
             ErrorKind::UnexpectedEof | ErrorKind::InvalidInput => {

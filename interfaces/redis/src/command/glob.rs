@@ -29,7 +29,7 @@ impl Glob {
     pub(super) fn check_cost(&self, bytes: usize) -> Result<(), Reply> {
         if self.0.len() * bytes > MAX_STEPS {
             return Err(Reply::error(
-                "ERR the pattern is too long for a hash of this size",
+                "ERR the pattern is too long for a value of this size",
             ));
         }
         Ok(())

@@ -43,7 +43,7 @@ impl HashOp {
 
     pub(super) fn parse_scan(arguments: Arguments<'_>) -> Result<Op, Reply> {
         Ok(Op::Hash(Self::Scan(
-            ScanOptions::parse(&arguments, true)?.into(),
+            ScanOptions::parse(&arguments, arguments.name)?.into(),
         )))
     }
 
@@ -81,13 +81,12 @@ impl HashOp {
         let stored = state.typed("hash")?.map(|it| it.value.clone());
         let old = hash::decode(stored.as_deref()).map_err(refusal)?;
         let find = |field: &[u8]| hash::find(&old, field);
-        let bulk = |bytes: &[u8]| {
-            Reply::Bulk(
-                stored
-                    .as_ref()
-                    .map_or_else(Bytes::new, |it| it.slice_ref(bytes)),
-            )
+        let share = |bytes: &[u8]| {
+            stored
+                .as_ref()
+                .map_or_else(Bytes::new, |it| it.slice_ref(bytes))
         };
+        let bulk = |bytes: &[u8]| Reply::Bulk(share(bytes));
         let get = |field: &Bytes| find(field).map_or(Reply::Null, bulk);
         Ok(match self {
             Self::Get(field) => get(field),
@@ -98,17 +97,9 @@ impl HashOp {
             Self::Count => Reply::count(old.len()),
             Self::Exists(field) => Reply::flag(find(field).is_some()),
             Self::Length(field) => Reply::count(find(field).map_or(0, <[u8]>::len)),
-            // Redis also returns a small hash in one page.
             Self::Scan(options) => {
-                options
-                    .pattern
-                    .check_cost(old.iter().map(|it| it[0].len()).sum())?;
-                let found = old.iter().filter(|it| options.pattern.matches(it[0]));
-                let found = found.flat_map(|it| &it[..=usize::from(options.has_values)]);
-                Reply::Array(vec![
-                    Reply::text(0),
-                    Reply::Array(found.map(|it| bulk(it)).collect()),
-                ])
+                let all = old.iter().map(|it| (share(it[0]), Some(share(it[1]))));
+                options.only_page(all.collect())?
             }
             Self::IncrementFloat(field, by) => {
                 let number = Float::parse(find(field).unwrap_or(b"0"));

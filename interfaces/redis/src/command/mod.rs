@@ -1,8 +1,11 @@
 //! Commands as pure functions from the state of one key to a new state and a reply.
 //!
 //! `table.rs` lists all commands. `strings.rs`, `expiry.rs` and `hashes.rs` parse their arguments
-//! into an [`Op`], and apply it. This folder has no I/O and no clock.
+//! into an [`Op`], and apply it. `collections/` has the other types, some of whose commands take
+//! several keys. This folder has no I/O and no clock.
 
+mod collections;
+mod creation;
 mod expiry;
 mod float;
 mod glob;
@@ -14,6 +17,8 @@ mod strings;
 mod table;
 mod unsupported;
 
+pub(crate) use collections::{Keys, Request};
+pub use creation::value_created_by;
 pub(crate) use expiry::Expire;
 pub(crate) use glob::Glob;
 pub(crate) use hashes::HashOp;

@@ -1,7 +1,10 @@
 //! `Op`: a parsed command on one key.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 
+use super::collections::Request;
 use super::expiry::{self, Expire, Unit};
 use super::hashes::HashOp;
 use super::state::{Context, Expiry, State, type_name};
@@ -17,7 +20,7 @@ pub(crate) enum Op {
     Expire(Expire),
     Persist,
     Get,
-    /// One key of `MGET`, for which a hash is no error.
+    /// One key of `MGET`, for which another type is no error.
     GetIfString,
     Length,
     GetRange(i64, i64),
@@ -30,6 +33,7 @@ pub(crate) enum Op {
     Increment(i64),
     IncrementFloat(Bytes),
     Hash(HashOp),
+    Collection(Arc<Request>),
 }
 
 /// What a command needs from the cluster.
@@ -54,6 +58,7 @@ impl Op {
             | Self::Length
             | Self::GetRange(..) => Kind::Read,
             Self::Hash(op) if op.is_read() => Kind::Read,
+            Self::Collection(request) if !request.writes => Kind::Read,
             Self::Set(set) if set.guard == Guard::None && set.ignores_old() => Kind::Overwrite,
             Self::Delete => Kind::Delete,
             _ => Kind::Update,
@@ -70,7 +75,8 @@ impl Op {
             | Self::Expire(_)
             | Self::Persist
             | Self::Length
-            | Self::Hash(_) => false,
+            | Self::Hash(_)
+            | Self::Collection(_) => false,
             Self::Set(set) => set.needs_bytes(),
             _ => true,
         }
@@ -115,6 +121,7 @@ impl Op {
             Self::Increment(by) => strings::increment(state, *by, cx)?,
             Self::IncrementFloat(by) => strings::increment_float(state, by)?,
             Self::Hash(op) => op.apply(state)?,
+            Self::Collection(request) => request.apply(std::slice::from_mut(state), cx)?,
         })
     }
 }

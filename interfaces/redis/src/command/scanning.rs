@@ -1,4 +1,4 @@
-//! `ScanOptions`: the arguments of `SCAN` and `HSCAN`.
+//! `ScanOptions`: the arguments of `SCAN` and its relatives.
 
 use bytes::Bytes;
 
@@ -15,12 +15,12 @@ pub(crate) struct ScanOptions {
     pub(crate) pattern: Glob,
     pub(crate) count: u32,
     pub(crate) type_name: Option<Bytes>,
-    pub(super) has_values: bool,
+    has_values: bool,
 }
 
 impl ScanOptions {
     /// Parses the words from the cursor on.
-    pub(crate) fn parse(words: &[Bytes], is_of_hash: bool) -> Result<Self, Reply> {
+    pub(crate) fn parse(words: &[Bytes], command: &str) -> Result<Self, Reply> {
         let cursor = str::from_utf8(&words[0])
             .ok()
             .and_then(|it| it.parse().ok());
@@ -40,11 +40,24 @@ impl ScanOptions {
                     ..1 => return Err(SYNTAX),
                     count => options.count = count.min(MAX_COUNT) as u32,
                 },
-                "type" if !is_of_hash => options.type_name = Some(value()?.clone()),
-                "novalues" if is_of_hash => options.has_values = false,
+                "type" if command == "scan" => options.type_name = Some(value()?.clone()),
+                "novalues" if command == "hscan" => options.has_values = false,
+                "noscores" if command == "zscan" => options.has_values = false,
                 _ => return Err(SYNTAX),
             }
         }
         Ok(options)
+    }
+
+    /// Returns the matching names with their values. Redis also scans a small value in one page.
+    pub(super) fn only_page(&self, mut all: Vec<(Bytes, Option<Bytes>)>) -> Result<Reply, Reply> {
+        self.pattern
+            .check_cost(all.iter().map(|it| it.0.len()).sum())?;
+        all.retain(|it| self.pattern.matches(&it.0));
+        let found = all
+            .into_iter()
+            .flat_map(|(name, value)| [Some(name), value.filter(|_| self.has_values)]);
+        let found = Reply::Array(found.flatten().map(Reply::Bulk).collect());
+        Ok(Reply::Array(vec![Reply::text(0), found]))
     }
 }

@@ -1,9 +1,12 @@
 //! `State`: what a key holds, and how commands have changed it.
 
 use bytes::Bytes;
-use dunlin_protocol::{Attributes, hash};
+use dunlin_protocol::Attributes;
 
 use crate::resp::Reply;
+
+/// The attribute that marks the type of a value.
+pub(super) const TYPE: &str = "redis-type";
 
 const WRONG_TYPE: Reply =
     Reply::error("WRONGTYPE Operation against a key holding the wrong kind of value");
@@ -11,21 +14,42 @@ pub(super) const TOO_LONG: Reply =
     Reply::error("ERR string exceeds maximum allowed size (redis.max_value_bytes)");
 pub(super) const HASH_TOO_LONG: Reply =
     Reply::error("ERR hash exceeds maximum allowed size (256 KiB)");
+pub(super) const COLLECTION_TOO_LONG: Reply =
+    Reply::error("ERR list, set or sorted set exceeds maximum allowed size (256 KiB)");
+pub(super) const TOO_MANY_KEYS: Reply =
+    Reply::error("ERR this command takes at most 100 keys, with 4 MiB in total");
+pub(super) const TOO_MANY_PICKS: Reply =
+    Reply::error("ERR a negative count can ask for at most 100000 members");
+pub(super) const NEEDS_UPGRADE: Reply = Reply::error(
+    "ERR lists, sets and sorted sets need cluster version 4: run `dunlin upgrade finish`",
+);
 
 /// Returns whether a command has hit a limit that Redis does not have. Its transaction or script
 /// must then have no effect.
 pub(crate) fn is_over_limit(reply: &Reply) -> bool {
-    *reply == TOO_LONG || *reply == HASH_TOO_LONG
+    static LIMITS: [Reply; 6] = [
+        TOO_LONG,
+        HASH_TOO_LONG,
+        COLLECTION_TOO_LONG,
+        TOO_MANY_KEYS,
+        TOO_MANY_PICKS,
+        NEEDS_UPGRADE,
+    ];
+    LIMITS.contains(reply)
 }
 
 /// What a command knows beside its key. Times are in milliseconds.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Context {
     pub(crate) now: i64,
     /// The keyspace's time to live. Zero means never.
     pub(crate) default_ttl: i64,
     pub(crate) max_value_len: usize,
     pub(crate) has_strict_integers: bool,
+    /// Whether the cluster version allows lists, sets and sorted sets.
+    pub(crate) has_collections: bool,
+    /// Selects the members of `SPOP` and its relatives.
+    pub(crate) seed: u64,
 }
 
 /// When a value expires, in milliseconds.
@@ -66,11 +90,9 @@ pub(crate) struct State {
 
 /// Returns what `TYPE` says of a value.
 pub(crate) fn type_name(attributes: &Attributes) -> &'static str {
-    if hash::is_hash(attributes) {
-        "hash"
-    } else {
-        "string"
-    }
+    let is_marked = |name: &&str| attributes.0.iter().any(|it| it.0 == TYPE && it.1 == *name);
+    let found = ["hash", "list", "set", "zset"].into_iter().find(is_marked);
+    found.unwrap_or("string")
 }
 
 impl Expiry {

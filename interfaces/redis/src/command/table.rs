@@ -6,6 +6,7 @@ use bytes::Bytes;
 use dunlin_protocol::Right;
 use dunlin_protocol::hash::HashEdit;
 
+use super::collections::{Evaluate, Keys, Request, algebra, lists, ranges, sets, sorted};
 use super::expiry::{Expire, Unit};
 use super::hashes::HashOp;
 use super::strings::{self, Answer, Guard, Set};
@@ -28,6 +29,8 @@ type Parse = fn(Arguments<'_>) -> Result<Op, Reply>;
 pub(crate) enum Form {
     /// An [`Op`] for each key.
     Keyed(Fold, Parse),
+    /// A [`Request`] on lists, sets or sorted sets.
+    Collection(Keys, Evaluate),
     Script {
         is_named: bool,
         may_write: bool,
@@ -123,6 +126,18 @@ impl Command {
         }
     }
 
+    /// Parses a request on one key, and returns that key too.
+    pub(crate) fn single<'a>(
+        &self,
+        words: &'a [Bytes],
+        now: i64,
+    ) -> Result<(&'a Bytes, Op), Reply> {
+        Ok(match self.form {
+            Form::Collection(keys, _) => (keys.first(words), Request::new(self, words)?.into_op()?),
+            _ => (&words[1], self.parse(&words[1..], now)?),
+        })
+    }
+
     /// Parses one of the [`parts`](Fold::parts) of a keyed command.
     pub(crate) fn parse(&self, part: &[Bytes], now: i64) -> Result<Op, Reply> {
         let Form::Keyed(_, parse) = self.form else {
@@ -197,6 +212,16 @@ const fn other(name: &'static str, arity: i8, right: Option<Right>, form: Form) 
         right,
         form,
     }
+}
+
+const fn view(name: &'static str, arity: i8, keys: Keys, evaluate: Evaluate) -> Command {
+    let form = Form::Collection(keys, evaluate);
+    other(name, arity, Some(Right::Read), form)
+}
+
+const fn edit(name: &'static str, arity: i8, keys: Keys, evaluate: Evaluate) -> Command {
+    let form = Form::Collection(keys, evaluate);
+    other(name, arity, Some(Right::Write), form)
 }
 
 const fn script(name: &'static str, is_named: bool, may_write: bool) -> Command {
@@ -295,6 +320,19 @@ pub(crate) static COMMANDS: &[Command] = &[
     write("incrbyfloat", 3, |it| Ok(Op::IncrementFloat(it[0].clone()))),
     local("info", -1, Local::Info),
     whole("keys", 2, Right::Read, Whole::Keys),
+    view("lindex", 3, Keys::One, lists::get),
+    edit("linsert", 5, Keys::One, lists::insert),
+    view("llen", 2, Keys::One, lists::len),
+    edit("lmove", 5, Keys::Two, lists::transfer),
+    edit("lmpop", -4, Keys::Counted, lists::pop_any),
+    edit("lpop", -2, Keys::One, lists::pop::<true>),
+    view("lpos", -3, Keys::One, lists::position),
+    edit("lpush", -3, Keys::One, lists::push::<true>),
+    edit("lpushx", -3, Keys::One, lists::extend::<true>),
+    view("lrange", 4, Keys::One, lists::range),
+    edit("lrem", 4, Keys::One, lists::remove),
+    edit("lset", 4, Keys::One, lists::set),
+    edit("ltrim", 4, Keys::One, lists::trim),
     keyed("mget", -2, Right::Read, Fold::List, |_| Ok(Op::GetIfString)),
     keyed("mset", -3, Right::Write, Fold::Pairs, Set::parse),
     keyed("msetnx", -3, Right::Write, Fold::AtomicPairs, set_if_absent),
@@ -310,15 +348,36 @@ pub(crate) static COMMANDS: &[Command] = &[
     whole("rename", 3, Right::Write, Whole::Rename),
     whole("renamenx", 3, Right::Write, Whole::RenameIfAbsent),
     control("reset", 1, Control::Reset),
+    edit("rpop", -2, Keys::One, lists::pop::<false>),
+    edit("rpoplpush", 3, Keys::Two, lists::transfer),
+    edit("rpush", -3, Keys::One, lists::push::<false>),
+    edit("rpushx", -3, Keys::One, lists::extend::<false>),
+    edit("sadd", -3, Keys::One, sets::add),
     whole("scan", -2, Right::Read, Whole::Scan),
+    view("scard", 2, Keys::One, sets::len),
     other("script", -2, Some(Right::Read), Form::Local(Local::Script)),
+    view("sdiff", -2, Keys::All, algebra::of_sets),
+    edit("sdiffstore", -3, Keys::All, algebra::of_sets),
     control("select", 2, Control::Select),
     write("set", -3, Set::parse),
     write("setex", 4, |it| Set::parse_expiring(it, Unit::Seconds)),
     write("setnx", 3, set_if_absent),
     write("setrange", 4, strings::parse_setrange),
+    view("sinter", -2, Keys::All, algebra::of_sets),
+    view("sintercard", -3, Keys::Counted, algebra::of_sets),
+    edit("sinterstore", -3, Keys::All, algebra::of_sets),
+    view("sismember", 3, Keys::One, sets::contains),
+    view("smembers", 2, Keys::One, sets::members),
+    view("smismember", -3, Keys::One, sets::contains_each),
+    edit("smove", 4, Keys::Two, sets::transfer),
+    edit("spop", -2, Keys::One, sets::pop),
+    view("srandmember", -2, Keys::One, sets::random),
+    edit("srem", -3, Keys::One, sets::remove),
+    view("sscan", -3, Keys::One, sets::scan),
     read("strlen", 2, |_| Ok(Op::Length)),
     read("substr", 4, strings::parse_getrange),
+    view("sunion", -2, Keys::All, algebra::of_sets),
+    edit("sunionstore", -3, Keys::All, algebra::of_sets),
     local("time", 1, Local::Time),
     keyed("touch", -2, Right::Read, Fold::Sum, |_| Ok(Op::Exists)),
     read("ttl", 2, |_| Ok(Op::Ttl(Unit::Seconds))),
@@ -331,4 +390,36 @@ pub(crate) static COMMANDS: &[Command] = &[
         Some(Right::Read),
         Form::Control(Control::Watch),
     ),
+    edit("zadd", -4, Keys::One, sorted::add),
+    view("zcard", 2, Keys::One, sorted::len),
+    view("zcount", 4, Keys::One, ranges::count),
+    view("zdiff", -3, Keys::Counted, algebra::of_sorted),
+    edit("zdiffstore", -4, Keys::OneAndCounted, algebra::of_sorted),
+    edit("zincrby", 4, Keys::One, sorted::add),
+    view("zinter", -3, Keys::Counted, algebra::of_sorted),
+    view("zintercard", -3, Keys::Counted, algebra::of_sorted),
+    edit("zinterstore", -4, Keys::OneAndCounted, algebra::of_sorted),
+    view("zlexcount", 4, Keys::One, ranges::count),
+    edit("zmpop", -4, Keys::Counted, sorted::pop_any),
+    view("zmscore", -3, Keys::One, sorted::scores),
+    edit("zpopmax", -2, Keys::One, sorted::pop::<false>),
+    edit("zpopmin", -2, Keys::One, sorted::pop::<true>),
+    view("zrandmember", -2, Keys::One, sorted::random),
+    view("zrange", -4, Keys::One, ranges::list),
+    view("zrangebylex", -4, Keys::One, ranges::list),
+    view("zrangebyscore", -4, Keys::One, ranges::list),
+    edit("zrangestore", -5, Keys::Two, ranges::store),
+    view("zrank", -3, Keys::One, sorted::rank::<true>),
+    edit("zrem", -3, Keys::One, sorted::remove),
+    edit("zremrangebylex", 4, Keys::One, ranges::remove),
+    edit("zremrangebyrank", 4, Keys::One, ranges::remove),
+    edit("zremrangebyscore", 4, Keys::One, ranges::remove),
+    view("zrevrange", -4, Keys::One, ranges::list),
+    view("zrevrangebylex", -4, Keys::One, ranges::list),
+    view("zrevrangebyscore", -4, Keys::One, ranges::list),
+    view("zrevrank", -3, Keys::One, sorted::rank::<false>),
+    view("zscan", -3, Keys::One, sorted::scan),
+    view("zscore", 3, Keys::One, sorted::score),
+    view("zunion", -3, Keys::Counted, algebra::of_sorted),
+    edit("zunionstore", -4, Keys::OneAndCounted, algebra::of_sorted),
 ];

@@ -6,19 +6,12 @@ use super::Keyword;
 use crate::resp::{Reply, quoted};
 
 /// Reasons, with the commands that they apply to. A star stands for any ending.
-const REASONS: [(&str, &str); 11] = [
-    (
-        "Dunlin has no lists",
-        "lindex linsert llen lmove lmpop lpop lpos lpush* lrange lrem lset ltrim rpop* rpush* sort*",
-    ),
-    (
-        "Dunlin has no sets",
-        "sadd scard sdiff* sinter* sismember smembers smismember smove spop srandmember srem sscan sunion*",
-    ),
-    ("Dunlin has no sorted sets", "z* geo*"),
+const REASONS: [(&str, &str); 10] = [
+    ("Dunlin has no SORT. Sort in the client", "sort*"),
+    ("Dunlin has no geospatial indexes", "geo*"),
     ("Dunlin has no streams", "x*"),
     (
-        "Dunlin has no lists or sorted sets, and no blocking commands",
+        "Dunlin is not a queue, and has no blocking commands",
         "bl* br* bz*",
     ),
     (

@@ -187,12 +187,7 @@ mod tests {
                 arguments: Vec::new(),
                 write_refusal: None,
             };
-            let cx = Context {
-                now: 0,
-                default_ttl: 0,
-                max_value_len: 0,
-                has_strict_integers: false,
-            };
+            let cx = Context::default();
             let ran = scripts.run(call.into(), State::default(), cx, budget.clone());
             ran.await.map(|it| it.1)
         };

@@ -15,7 +15,9 @@ use tokio::time::Instant;
 use super::library::{Random, functions};
 use super::patterns::{Search, is_quick};
 use super::values::{Returned, to_lua, to_word};
-use crate::command::{COMMANDS, Command, Context, Form, Local, State, is_over_limit};
+use crate::command::{
+    COMMANDS, Command, Context, Fold, Form, Keyword, Local, Request, State, is_over_limit,
+};
 use crate::resp::{Dialect, Reply};
 use crate::script::{Call, READ_ONLY, time};
 
@@ -310,9 +312,14 @@ impl Run {
         if words.iter().any(|it| it.len() > self.cx.max_value_len) {
             return Err(self.abort(exceeded("the size of a string (redis.max_value_bytes)")));
         }
+        // Nobody can have subscribed. Libraries announce in this way that a lock is free.
+        if let ("publish" | "spublish", 3) = (Keyword::of(&words[0]).as_str(), words.len()) {
+            return Ok(Reply::Integer(0));
+        }
         let command = &COMMANDS[Command::index_of(&words).map_err(|error| self.abort(error))?];
         let fold = match (command.form, &words[1..]) {
-            (Form::Keyed(fold, _), _) => fold,
+            (Form::Keyed(fold, _), _) => Some(fold),
+            (Form::Collection(..), _) => None,
             (Form::Local(Local::Time), _) => return Ok(time(self.cx.now)),
             (Form::Local(Local::Ping), []) => return Ok(Reply::status("PONG")),
             (Form::Local(Local::Ping | Local::Echo), [text]) => {
@@ -331,20 +338,11 @@ impl Run {
         {
             return Err(refusal);
         }
-        let mut replies = Vec::new();
-        for part in fold.parts(&words).map_err(|error| self.abort(error))? {
-            if part.first() != self.call.keys.first() {
-                return Err(self.abort(Reply::error(
-                    "CROSSSLOT a script can access only KEYS[1]. Nothing was changed",
-                )));
-            }
-            replies.push(
-                command
-                    .parse(part, self.cx.now)?
-                    .apply(&mut self.state, &self.cx),
-            );
-        }
-        let reply = fold.join(replies);
+        let reply = match fold {
+            Some(fold) => self.each_key(command, fold, &words),
+            None => self.collection(command, &words),
+        };
+        let reply = reply.unwrap_or_else(|error| error);
         if is_over_limit(&reply) {
             return Err(self.abort(reply));
         }
@@ -352,5 +350,31 @@ impl Run {
             return Err(self.abort(exceeded("memory")));
         }
         Ok(reply)
+    }
+
+    fn check_key(&mut self, key: &Bytes) -> Result<(), Reply> {
+        if Some(key) != self.call.keys.first() {
+            return Err(self.abort(Reply::error(
+                "CROSSSLOT a script can access only KEYS[1]. Nothing was changed",
+            )));
+        }
+        Ok(())
+    }
+
+    fn each_key(&mut self, command: &Command, fold: Fold, words: &[Bytes]) -> Result<Reply, Reply> {
+        let mut replies = Vec::new();
+        for part in fold.parts(words).map_err(|error| self.abort(error))? {
+            self.check_key(&part[0])?;
+            let op = command.parse(part, self.cx.now)?;
+            replies.push(op.apply(&mut self.state, &self.cx));
+        }
+        Ok(fold.join(replies))
+    }
+
+    fn collection(&mut self, command: &Command, words: &[Bytes]) -> Result<Reply, Reply> {
+        let request = Request::new(command, words)?;
+        request.keys.iter().try_for_each(|it| self.check_key(it))?;
+        self.cx.seed = self.cx.seed.wrapping_add(1);
+        request.apply(std::slice::from_mut(&mut self.state), &self.cx)
     }
 }

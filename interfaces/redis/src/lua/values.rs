@@ -4,7 +4,7 @@ use bytes::Bytes;
 use mlua::{IntoLua, Lua, Table, Value};
 use tokio::time::Instant;
 
-use crate::resp::{Dialect, Reply};
+use crate::resp::{Dialect, Reply, shortest};
 
 /// A table may contain itself.
 const MAX_DEPTH: usize = 200;
@@ -18,7 +18,13 @@ pub(super) fn to_lua(lua: &Lua, reply: Reply, dialect: Dialect) -> mlua::Result<
         (Reply::Status(text), _) => tagged("ok", text.into_lua(lua)?),
         (Reply::Error(text), _) => tagged("err", text.into_lua(lua)?),
         (Reply::Integer(number), _) => Ok(Value::Number(number as f64)),
-        (Reply::Bulk(bytes), _) => lua.create_string(bytes).map(Value::String),
+        (Reply::Typed(b',', text), Dialect::Resp3) => {
+            let number = String::from_utf8_lossy(&text).parse().unwrap_or(f64::NAN);
+            tagged("double", Value::Number(number))
+        }
+        (Reply::Bulk(bytes) | Reply::Typed(_, bytes), _) => {
+            lua.create_string(bytes).map(Value::String)
+        }
         (Reply::Map(all), Dialect::Resp3) => {
             let (table, mut all) = (lua.create_table()?, all.into_iter());
             while let Some((key, value)) = all.next().zip(all.next()) {
@@ -26,7 +32,15 @@ pub(super) fn to_lua(lua: &Lua, reply: Reply, dialect: Dialect) -> mlua::Result<
             }
             tagged("map", Value::Table(table))
         }
-        (Reply::Array(all) | Reply::Map(all), _) => {
+        (Reply::Set(all), Dialect::Resp3) => {
+            let table = lua.create_table()?;
+            for member in all {
+                table.raw_set(to_lua(lua, member, dialect)?, true)?;
+            }
+            tagged("set", Value::Table(table))
+        }
+        (Reply::Pairs(all), Dialect::Resp3) => to_lua(lua, Reply::nested(&all), dialect),
+        (Reply::Array(all) | Reply::Map(all) | Reply::Set(all) | Reply::Pairs(all), _) => {
             let table = lua.create_table_with_capacity(all.len(), 0)?;
             for (index, element) in (1..).zip(all) {
                 table.raw_set(index, to_lua(lua, element, dialect)?)?;
@@ -119,7 +133,7 @@ fn scalar(table: &Table) -> Option<Reply> {
     } else if let Some(status) = line("ok") {
         return Some(Reply::Status(status.into()));
     } else if let Some(double) = number(&field(table, "double")) {
-        return Some(Reply::Typed(b',', shortest(double).into()));
+        return Some(Reply::double(double));
     } else if let Some(digits) = line("big_number") {
         return Some(Reply::Typed(b'(', digits.replace(['\r', '\n'], " ").into()));
     }
@@ -144,24 +158,5 @@ pub(super) fn to_word(value: &Value) -> Option<Bytes> {
         Value::String(text) => Some(Bytes::copy_from_slice(&text.as_bytes())),
         // The sum turns -0 into 0.
         _ => number(value).map(|it| shortest(it + 0.0).into()),
-    }
-}
-
-/// Formats a number with the fewest digits, and with an exponent where Valkey has one.
-fn shortest(number: f64) -> String {
-    if number.fract() == 0.0 && number != 0.0 && number.abs() <= 2_f64.powi(62) {
-        return (number as i64).to_string();
-    }
-    let scientific = format!("{number:e}").to_lowercase();
-    let Some((digits, exponent)) = scientific.split_once('e') else {
-        return scientific;
-    };
-    let exponent: i32 = exponent.parse().unwrap_or(0);
-    let count = digits.bytes().filter(u8::is_ascii_digit).count() as i32;
-    let last_place = exponent - count + 1;
-    if (-6..=7).contains(&last_place) || last_place < 0 && exponent.abs() < 4 {
-        number.to_string()
-    } else {
-        format!("{digits}e{exponent:+}")
     }
 }

@@ -5,7 +5,7 @@ mod parser;
 mod reply;
 
 pub(crate) use parser::{ARGUMENT_BYTES, Limits, Parsed, Parser};
-pub(crate) use reply::{Dialect, Reply, Rest, quoted};
+pub(crate) use reply::{Dialect, Reply, Rest, quoted, shortest};
 
 /// Parses an integer as Redis does: without a plus sign, leading zeros or spaces.
 pub(crate) fn integer(text: &[u8]) -> Option<i64> {

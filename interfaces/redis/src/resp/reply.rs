@@ -27,12 +27,13 @@ pub(crate) enum Reply {
     /// Text that a terminal shows unescaped.
     Verbatim(String),
     Null,
-    /// The reply to a transaction whose watched key has changed.
+    /// The reply to a transaction whose watched key has changed, and to some empty pops.
     NullArray,
     Array(Vec<Reply>),
     /// Keys and values in turn.
     Map(Vec<Reply>),
-    /// Only scripts return the other types of RESP3.
+    /// Members and scores in turn. RESP3 has an array for each pair.
+    Pairs(Vec<Reply>),
     Set(Vec<Reply>),
     Boolean(bool),
     /// A double, a big number or a verbatim string, by its marker. RESP2 has it as a string.
@@ -75,6 +76,15 @@ impl Reply {
         Self::Integer(is_so.into())
     }
 
+    pub(crate) fn double(number: f64) -> Self {
+        Self::Typed(b',', shortest(number).into())
+    }
+
+    /// Returns an array that has an array for each two elements.
+    pub(crate) fn nested(all: &[Self]) -> Self {
+        Self::Array(all.chunks(2).map(|it| Self::Array(it.to_vec())).collect())
+    }
+
     /// Returns its memory, with each string counted up to `longest` bytes.
     pub(crate) fn weight(&self, longest: usize) -> usize {
         size_of::<Self>()
@@ -82,7 +92,7 @@ impl Reply {
                 Self::Status(text) | Self::Error(text) => text.len(),
                 Self::Verbatim(text) => text.len(),
                 Self::Bulk(bytes) | Self::Typed(_, bytes) => bytes.len().min(longest),
-                Self::Array(all) | Self::Map(all) | Self::Set(all) => {
+                Self::Array(all) | Self::Map(all) | Self::Set(all) | Self::Pairs(all) => {
                     all.iter().map(|it| it.weight(longest)).sum()
                 }
                 Self::Integer(_) | Self::Null | Self::NullArray | Self::Boolean(_) => 0,
@@ -93,7 +103,9 @@ impl Reply {
     pub(crate) fn detach(&mut self) {
         match self {
             Self::Bulk(bytes) => *bytes = Bytes::copy_from_slice(bytes),
-            Self::Array(all) | Self::Map(all) => all.iter_mut().for_each(Self::detach),
+            Self::Array(all) | Self::Map(all) | Self::Set(all) | Self::Pairs(all) => {
+                all.iter_mut().for_each(Self::detach)
+            }
             _ => {}
         }
     }
@@ -124,7 +136,8 @@ impl Reply {
                 number(b'~', all.len() as i64, out);
                 return Rest::Elements(all);
             }
-            (Self::Array(all) | Self::Map(all) | Self::Set(all), _) => {
+            (Self::Pairs(all), Dialect::Resp3) => return Self::nested(&all).encode(dialect, out),
+            (Self::Array(all) | Self::Map(all) | Self::Set(all) | Self::Pairs(all), _) => {
                 number(b'*', all.len() as i64, out);
                 return Rest::Elements(all);
             }
@@ -136,6 +149,25 @@ impl Reply {
 /// Returns the start of a client's word, for an error message.
 pub(crate) fn quoted(word: &[u8]) -> Cow<'_, str> {
     String::from_utf8_lossy(&word[..word.len().min(128)])
+}
+
+/// Formats a number with the fewest digits, and with an exponent where Valkey has one.
+pub(crate) fn shortest(number: f64) -> String {
+    if number.fract() == 0.0 && number != 0.0 && number.abs() <= 2_f64.powi(62) {
+        return (number as i64).to_string();
+    }
+    let scientific = format!("{number:e}").to_lowercase();
+    let Some((digits, exponent)) = scientific.split_once('e') else {
+        return scientific;
+    };
+    let exponent: i32 = exponent.parse().unwrap_or(0);
+    let count = digits.bytes().filter(u8::is_ascii_digit).count() as i32;
+    let last_place = exponent - count + 1;
+    if (-6..=7).contains(&last_place) || last_place < 0 && exponent.abs() < 4 {
+        number.to_string()
+    } else {
+        format!("{digits}e{exponent:+}")
+    }
 }
 
 fn line(marker: u8, text: &str, out: &mut Vec<u8>) {

@@ -33,6 +33,9 @@ impl Session {
             _ if self.chosen.queue.is_some() => return None,
             Form::Local(_) | Form::Control(_) => return None,
             Form::Script { may_write, .. } => (words.get(3), may_write),
+            Form::Collection(keys, _) => {
+                (Some(keys.first(words)), command.right != Some(Right::Read))
+            }
             Form::Keyed(..) | Form::Whole(_) => (words.get(1), command.right != Some(Right::Read)),
         };
         let (verb, key) = (

@@ -5,7 +5,7 @@ use dunlin_protocol::Right;
 
 use super::Session;
 use crate::command::{
-    COMMANDS, Command, Control, Fold, Form, Glob, Keyword, Local, Whole, wrong_arity,
+    COMMANDS, Command, Control, Fold, Form, Glob, Keys, Keyword, Local, Whole, wrong_arity,
 };
 use crate::memory::Lease;
 use crate::resp::{Reply, quoted};
@@ -131,7 +131,9 @@ pub(super) fn client_name(name: &[u8]) -> Result<Option<Bytes>, Reply> {
 /// Returns an entry of `COMMAND`.
 fn describe(command: &Command) -> Reply {
     let flag = match (command.form, command.right) {
-        (Form::Script { .. }, _) => "movablekeys",
+        (Form::Script { .. } | Form::Collection(Keys::Counted | Keys::OneAndCounted, _), _) => {
+            "movablekeys"
+        }
         (Form::Local(_) | Form::Control(_), _) => "fast",
         (_, Some(Right::Read)) => "readonly",
         _ => "write",
@@ -142,6 +144,9 @@ fn describe(command: &Command) -> Reply {
         Form::Keyed(Fold::Sum | Fold::List, _) | Form::Control(Control::Watch) => [1, -1, 1],
         Form::Keyed(..) => [1, -1, 2],
         Form::Whole(Whole::Rename | Whole::RenameIfAbsent) => [1, 2, 1],
+        Form::Collection(Keys::One | Keys::OneAndCounted, _) => [1, 1, 1],
+        Form::Collection(Keys::Two, _) => [1, 2, 1],
+        Form::Collection(Keys::All, _) => [1, -1, 1],
         _ => [0; 3],
     };
     let mut entry = vec![

@@ -26,7 +26,7 @@ use dunlin_protocol::{Key, Rights};
 
 pub use self::service::Service;
 use self::transaction::{Queue, RefusedWatch, Watch};
-use crate::command::{COMMANDS, Command, Control, Fold, Form};
+use crate::command::{COMMANDS, Command, Control, Fold, Form, Keys, Request};
 use crate::host::Host;
 use crate::memory::Lease;
 use crate::resp::{Dialect, Limits, Reply};
@@ -153,6 +153,10 @@ impl Session {
                 Form::Keyed(fold, _) => {
                     fold == Fold::Single || fold == Fold::Sum && words.len() == 2
                 }
+                Form::Collection(keys, _) => {
+                    keys == Keys::One
+                        || Request::new(command, words).is_ok_and(|it| it.keys.len() == 1)
+                }
                 Form::Script { .. } => words[2] != "0",
                 _ => false,
             };
@@ -183,8 +187,8 @@ impl Session {
             let call = self.call(command, words)?;
             return Ok((&words[3], Step::Script(call)));
         }
-        let op = command.parse(&words[1..], self.target().context.now)?;
-        Ok((&words[1], Step::Op(op)))
+        let (key, op) = command.single(words, self.target().context.now)?;
+        Ok((key, Step::Op(op)))
     }
 
     async fn handle_alone(&mut self, command: &'static Command, words: &[Bytes]) -> io::Result<()> {
@@ -212,6 +216,7 @@ impl Session {
         let lease = &mut Lease::default();
         let reply = match command.form {
             Form::Keyed(fold, _) => boxed(self.each_key(command, fold, words, lease)).await,
+            Form::Collection(..) => boxed(self.collections(command, words, lease)).await,
             Form::Script { .. } => match self.call(command, words) {
                 Ok(call) => boxed(self.run_keyless(call, lease)).await,
                 Err(error) => Err(error),

@@ -6,7 +6,7 @@ use dunlin_front::{AuditEntry, authorize};
 use dunlin_protocol::{Key, Right, Rights};
 
 use super::Session;
-use crate::command::{Command, Fold, Glob, Keyword, SYNTAX, ScanOptions, Whole};
+use crate::command::{Command, Fold, Glob, Keyword, Request, SYNTAX, ScanOptions, Whole};
 use crate::failure::partial;
 use crate::memory::{FREE_LEN, Lease};
 use crate::resp::Reply;
@@ -52,6 +52,17 @@ impl Session {
         };
         let mut steps = parts.map(|part| (&part[0], step(part)));
         Ok(fold.join(self.run_unordered(&mut steps, writes, lease).await?))
+    }
+
+    pub(super) async fn collections(
+        &mut self,
+        command: &Command,
+        words: &[Bytes],
+        lease: &mut Lease,
+    ) -> Result<Reply, Reply> {
+        let request = Request::new(command, words)?;
+        self.check_split()?;
+        self.target().split(&request, lease).await
     }
 
     /// Runs the parts of one command, and stops after the first wave in which a part fails.
@@ -113,7 +124,7 @@ impl Session {
             Whole::Scan => {
                 self.target()
                     .scan(
-                        &ScanOptions::parse(&words[1..], false)?,
+                        &ScanOptions::parse(&words[1..], "scan")?,
                         &service.cursors,
                         lease,
                     )

@@ -10,7 +10,7 @@ use twox_hash::XxHash3_64;
 
 use super::Session;
 use super::scripting::{check_one_key, split_keys};
-use crate::command::{COMMANDS, Command, Fold, Form, Kind, Local};
+use crate::command::{COMMANDS, Command, Fold, Form, Kind, Local, Request, is_over_limit};
 use crate::memory::Lease;
 use crate::resp::{ARGUMENT_BYTES, Reply};
 use crate::script::{Call, MAX_TOTAL_TIME, TOO_LATE};
@@ -151,6 +151,11 @@ impl Session {
                 self.scripts()?;
                 check_one_key(split_keys(words).unwrap_or_default().0)?;
             }
+            Form::Collection(..) => match Request::new(command, words) {
+                Ok(request) => drop(request.into_op()?),
+                Err(error) if is_over_limit(&error) => return Err(error),
+                Err(_) => {}
+            },
             Form::Keyed(..) | Form::Local(_) => {}
         }
         let most = self.limits().request_bytes;
@@ -275,6 +280,11 @@ impl Session {
     ) -> Result<Source<'a>, Reply> {
         match command.form {
             Form::Local(which) => Ok(Source::Local(which, words)),
+            Form::Collection(..) => {
+                let (key, op) = command.single(words, self.target().context.now)?;
+                steps.entry(key).or_default().push(Step::Op(op));
+                Ok(Source::Keys(Fold::Single, vec![key]))
+            }
             Form::Keyed(fold, _) => {
                 let mut keys = Vec::new();
                 for part in fold.parts(words)? {

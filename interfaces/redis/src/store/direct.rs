@@ -92,7 +92,7 @@ impl Target {
                 number: Some(sum), ..
             }) => return Ok(Some(Reply::Integer(sum))),
             Ok(written) => written,
-            // The loop tells a hash from a text and from an overflow.
+            // The loop tells another type from a text and from an overflow.
             Err(error) if error.status() == Status::NotANumber => return Ok(None),
             Err(error) => return Err(error),
         };

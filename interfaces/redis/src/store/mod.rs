@@ -8,6 +8,7 @@ mod direct;
 mod rename;
 mod scan;
 mod snapshot;
+mod split;
 mod step;
 mod target;
 mod updates;

@@ -100,7 +100,10 @@ impl Snapshot {
         if self.is_partial() && op.needs_bytes() {
             boxed(self.complete(target)).await?;
         }
-        let (cx, before) = (self.context(target), self.address());
+        let (mut cx, before) = (self.context(target), self.address());
+        if matches!(op, Op::Collection(it) if it.is_random()) {
+            cx.seed = target.seed();
+        }
         let len = self.state.entry.as_ref().map_or(0, |it| it.value.len());
         let mut reply = op.apply(&mut self.state, &cx);
         // Its strings are slices of values, which have their own reservations. But a small part
@@ -159,7 +162,8 @@ impl Snapshot {
             return Ok(Err(TOO_LATE));
         }
         self.complete(target).await?;
-        let (before, cx) = (self.address(), self.context(target));
+        let (before, mut cx) = (self.address(), self.context(target));
+        cx.seed = target.seed();
         let began = tokio::time::Instant::now();
         let (state, budget) = (self.state.clone(), target.budget.clone());
         let ran = call.scripts.run(call.clone(), state, cx, budget).await;
@@ -213,7 +217,12 @@ impl Snapshot {
                         return Ok(refusal);
                     }
                 };
-                if let Reply::Bulk(_) | Reply::Array(_) | Reply::Map(_) = reply {
+                if let Reply::Bulk(_)
+                | Reply::Array(_)
+                | Reply::Map(_)
+                | Reply::Set(_)
+                | Reply::Pairs(_) = reply
+                {
                     // It may pin a small value, and a transaction can make any number of them.
                     lease.add(&target.budget, FREE_LEN)?;
                 }

@@ -5,6 +5,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use dunlin_client::{Client, Consistency, Error, Level, Millis, Settled, Status, Write, Written};
 use dunlin_front::{Budget, Levels, is_serial_off, refusal};
+use dunlin_protocol::Version;
+use twox_hash::XxHash3_64;
 
 use crate::command::{Context, Entry, Expiry};
 use crate::config::Config;
@@ -52,6 +54,8 @@ impl Target {
                 default_ttl: keyspace.map_or(0, |it| signed(it.ttl_millis)),
                 max_value_len: config.max_value_len,
                 has_strict_integers: config.has_strict_integers,
+                has_collections: client.cluster_version() >= Version::COMMANDS,
+                seed: 0,
             },
             client,
             budget,
@@ -61,6 +65,11 @@ impl Target {
     /// Sets the time of the context to the cluster's.
     pub(crate) fn tick(&mut self) {
         self.context.now = self.client.cluster_time().map_or(0, |it| signed(it.0));
+    }
+
+    /// Returns a number from the client's randomness, which the simulator controls.
+    pub(super) fn seed(&self) -> u64 {
+        XxHash3_64::oneshot(self.client.draw_op_id().to_string().as_bytes())
     }
 
     pub(super) fn is_serial(&self) -> bool {

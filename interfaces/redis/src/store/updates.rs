@@ -21,7 +21,7 @@ use crate::command::{Change, Expiry};
 use crate::lock;
 
 /// No further attempt begins after this time.
-const RETRY_FOR: Duration = Duration::from_secs(5);
+pub(super) const RETRY_FOR: Duration = Duration::from_secs(5);
 
 /// The name of a keyspace, and a key.
 type Place = (String, Bytes);
@@ -186,10 +186,14 @@ async fn update(key: &Bytes, waiters: &[Waiter]) -> Result<Vec<Replies>, Error> 
             ended => return ended,
         }
     }
-    Err(refusal(
+    Err(out_of_time())
+}
+
+pub(super) fn out_of_time() -> Error {
+    refusal(
         Status::PreconditionFailed,
         "no attempt to update the key succeeded in time. Nothing was changed",
-    ))
+    )
 }
 
 async fn attempt(
@@ -216,7 +220,7 @@ async fn attempt(
     Ok(replies)
 }
 
-fn write_back(key: &Bytes, snapshot: Snapshot, target: &Target) -> Option<Write> {
+pub(super) fn write_back(key: &Bytes, snapshot: Snapshot, target: &Target) -> Option<Write> {
     let (cx, version) = (snapshot.context(target), snapshot.version);
     let has_tombstones = target.client.cluster_version() >= Version::FRONT_ENDS;
     let tombstone = snapshot.tombstone.filter(|_| has_tombstones);

@@ -146,7 +146,7 @@ fn several_keys_are_refused_unless_split() {
             EXEC => -CROSSSLOT..
             MULTI => +OK
             SET a 1 => +QUEUED
-            LPUSH a 1 => -ERR unknown command 'LPUSH': Dunlin has no lists
+            XLEN a => -ERR unknown command 'XLEN': Dunlin has no streams
             EXEC => -EXECABORT..
             EVAL return 0 => -ERR scripts are off..
             EXISTS a b => :0";

@@ -1,6 +1,7 @@
 //! `dunlin import`. The crate `dunlin-exchange` reads and stores the rows; this module parses
 //! the options and reports.
 
+mod redis;
 mod repeats;
 
 use std::fs::File;
@@ -10,28 +11,30 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use dunlin_client::Client;
 use dunlin_exchange::{
-    Encoding, Event, Format, Header, ImportError, ImportOptions, Imported, ReadError, ReadOptions,
-    Reader, Remark, Writer, dry_run, import,
+    Encoding, Event, Format, Header, ImportError, ImportOptions, Imported, Item, ReadError,
+    ReadOptions, Reader, Remark, Writer, dry_run, import,
 };
 use dunlin_protocol::Status;
 use dunlin_protocol::forms::{is_word, parse_integer, printable, unquote};
-use serde_json::{Value, json};
+use serde_json::{Map, Value};
 use tokio::sync::mpsc;
 
+use self::redis::{Keys, Server};
 use self::repeats::{Repeats, Shown};
 use super::context::with_client;
 use super::failure::{Failure, how_to_retry};
 use crate::cli::data::export::stdout;
 use crate::cli::data::values::blocking;
 use crate::cli::syntax::command::{Common, level, ttl};
-use crate::cli::terminal::output::{Output, counted, done, human_bytes};
+use crate::cli::terminal::output::{Output, counted, done, human_bytes, json_bytes};
 use crate::cli::terminal::progress::Progress;
 
 /// Maximum number of bad rows in the JSON object.
 const LISTED: usize = 100;
 
-/// Import an export, or any CSV, TSV or JSON Lines file
+/// Import an export, a CSV, TSV or JSON Lines file, or a Redis database
 ///
 /// Without --key, the file must come from `dunlin export`, `dunlin scan --json` or an HTTP scan, or
 /// use the same fields. With --key or --key-template, each row is stored as a JSON object, unless
@@ -43,6 +46,10 @@ const LISTED: usize = 100;
 ///
 /// Bad rows are reported with their line numbers and skipped, and the first one determines the exit
 /// code. An import is not atomic, and is safe to run again.
+///
+/// A URL such as `redis://USER:PASSWORD@HOST:6379/0` copies a database of Redis or Valkey with its
+/// types and TTLs, and lists the keys that it cannot copy. The password can also be in
+/// REDISCLI_AUTH. `rediss://` uses TLS, and trusts the system's CAs or those in SSL_CERT_FILE.
 #[derive(clap::Args, Debug)]
 #[command(after_help = "\
 Examples:
@@ -51,9 +58,10 @@ Examples:
   dunlin import users.csv --key-template 'user:{org}:{id}'
   dunlin import dataframe.csv --key 'column 1'
   dunlin import prices.csv --key sku --value price --ttl 7d
+  dunlin import redis://localhost/1 --keyspace sessions
   dunlin import list.txt --no-header --key 1 --value 2 --encoding latin1")]
 pub(crate) struct RawImport {
-    /// File to read, or `-` for stdin
+    /// File to read, `-` for stdin, or the URL of a Redis server
     file: PathBuf,
     /// Column or field to use as the key. Unnamed columns are called 'column 1', 'column 2' and so
     /// on
@@ -115,6 +123,7 @@ pub(crate) struct RawImport {
 #[derive(Debug)]
 pub(crate) struct Import {
     file: PathBuf,
+    server: Option<Box<Server>>,
     is_dry_run: bool,
     shows_all_errors: bool,
     reading: ReadOptions,
@@ -177,12 +186,25 @@ impl TryFrom<RawImport> for Import {
             let message = "--format scan reads keys and values byte for byte: leave out the options for columns and text";
             return Err(Failure::usage(message));
         }
+        let server = Server::parse(&raw.file.to_string_lossy())?.map(Box::new);
+        let has_format =
+            reading.is_listing || reading.format.is_some() || reading.encoding.is_some();
+        if server.is_some()
+            && (has_columns
+                || has_format
+                || reading.shapes_a_table()
+                || reading.max_skipped.is_some())
+        {
+            let message = "keys from Redis are copied as they are: leave out the options for files";
+            return Err(Failure::usage(message));
+        }
         let mut storing = ImportOptions::default();
         storing.level = level(raw.level)?;
         Ok(Self {
             file: raw.file,
             is_dry_run: raw.dry_run,
-            shows_all_errors: raw.all_errors,
+            shows_all_errors: raw.all_errors || server.is_some(),
+            server,
             reading,
             storing,
         })
@@ -211,9 +233,32 @@ impl Read for Counted {
     }
 }
 
+type Items = Box<dyn Iterator<Item = Result<Item, ReadError>> + Send>;
+
+enum Source {
+    File(Box<Reader>),
+    Redis(Box<Keys>),
+}
+
+impl Source {
+    fn items(self, client: Option<&Client>) -> Items {
+        match self {
+            Self::File(reader) => reader,
+            Self::Redis(mut keys) => {
+                keys.client = client.cloned();
+                keys
+            }
+        }
+    }
+}
+
 /// Shows what happens, and remembers it for the summary.
 struct Report {
     name: String,
+    /// What is counted: a row or a key.
+    noun: &'static str,
+    /// The number of rows, or 0 if it is unknown.
+    total: u64,
     progress: Progress,
     /// Size of the file, or 0 for a pipe, and how much of it was read.
     len: u64,
@@ -234,26 +279,41 @@ pub(crate) async fn run(common: &Common, task: Import, output: &mut Output) -> R
     }
     let name = if is_stdin {
         "stdin".to_owned()
+    } else if let Some(server) = &task.server {
+        format!("{server:?}")
     } else {
         task.file.display().to_string()
     };
     let read = Arc::new(AtomicU64::new(0));
     let (path, options, counter) = (task.file, task.reading, read.clone());
     let open = move || {
+        if let Some(server) = task.server {
+            return Ok((
+                0,
+                Ok(Source::Redis(Keys::open(&server, options.ttl)?.into())),
+            ));
+        }
         let file = if is_stdin {
             io::stdin().as_fd().try_clone_to_owned()?.into()
         } else {
             File::open(path)?
         };
         let len = file.metadata()?.len();
-        Ok((len, Reader::new(Counted(file, counter), &options)))
+        let reader = Reader::new(Counted(file, counter), &options);
+        Ok((len, reader.map(|it| Source::File(it.into()))))
     };
     let cannot = |error| Failure::local(format!("cannot read {name}: {error}"));
-    let (len, reader) = blocking(open).await.map_err(cannot)?;
-    let reader = reader.map_err(|error| unreadable(&name, &error))?;
+    let (len, source) = blocking(open).await.map_err(cannot)?;
+    let source = source.map_err(|error| unreadable(&name, &error))?;
+    let (noun, total) = match &source {
+        Source::File(_) => ("row", 0),
+        Source::Redis(keys) => ("key", keys.total),
+    };
     let is_quiet = common.json || task.is_dry_run && io::stdout().is_terminal();
     let mut report = Report {
-        progress: Progress::new(is_quiet, "rows"),
+        progress: Progress::new(is_quiet, &format!("{noun}s")),
+        noun,
+        total,
         imported: Imported::default(),
         status: None,
         repeats: (!task.shows_all_errors).then(Repeats::default),
@@ -264,10 +324,11 @@ pub(crate) async fn run(common: &Common, task: Import, output: &mut Output) -> R
         read,
     };
     let ended = if task.is_dry_run {
-        print_dry_run(reader, &mut report).await
+        print_dry_run(source.items(None), &mut report).await
     } else {
         let stored = with_client(common, async |client| {
-            let imported = import(client, &task.storing, reader, |event| report.note(event));
+            let items = source.items(Some(client));
+            let imported = import(client, &task.storing, items, |event| report.note(event));
             tokio::select! {
                 biased;
                 imported = imported => imported.map(drop).map_err(|error| stopped(&name, error)),
@@ -280,7 +341,7 @@ pub(crate) async fn run(common: &Common, task: Import, output: &mut Output) -> R
 }
 
 /// Prints the rows instead of storing them.
-async fn print_dry_run(reader: Reader, report: &mut Report) -> Result<(), Failure> {
+async fn print_dry_run(reader: Items, report: &mut Report) -> Result<(), Failure> {
     let (sender, mut events) = mpsc::channel(64);
     let writer = Writer::new(stdout()?, Format::JsonLines, false);
     let tell = move |event| drop(sender.blocking_send(event));
@@ -301,6 +362,14 @@ fn placed(file: &str, remark: &Remark) -> String {
     printable(&format!("{file}{separator} {remark}")).into_owned()
 }
 
+fn described(remark: &Remark, status: Option<Status>) -> Value {
+    let mut object = Map::from_iter([("line".to_owned(), remark.line.into())]);
+    object.extend(remark.key.as_ref().map(|it| json_bytes("key", it)));
+    object.extend(status.map(|it| ("code".to_owned(), it.code().into())));
+    object.insert("message".to_owned(), remark.text.clone().into());
+    object.into()
+}
+
 fn unreadable(file: &str, error: &ReadError) -> Failure {
     let failure = Failure::new(error.status, placed(file, &error.remark));
     match error.remark.line {
@@ -313,8 +382,11 @@ fn stopped(file: &str, error: ImportError) -> Failure {
     match error {
         ImportError::Read(error) => unreadable(file, &error),
         ImportError::Request { line, error } => {
-            let mut failure = Failure::from(error).fact("line", line);
-            failure.message = format!("{file}, line {line}: {}", failure.message);
+            let mut failure = Failure::from(error);
+            if line > 0 {
+                failure = failure.fact("line", line);
+                failure.message = format!("{file}, line {line}: {}", failure.message);
+            }
             let advice = format!("{}.", how_to_retry(failure.status));
             failure.advice(&advice)
         }
@@ -333,8 +405,11 @@ impl Report {
                     // The rest of the file probably has rows like those so far.
                     let share = self.len as f64 / self.read.load(Ordering::Relaxed).max(1) as f64;
                     let all = (imported.rows as f64 * share.max(1.0)) as u64;
-                    self.progress
-                        .set(imported.rows, all, human_bytes(imported.bytes));
+                    self.progress.set(
+                        imported.rows,
+                        all.max(self.total),
+                        human_bytes(imported.bytes),
+                    );
                 }
             }
             Event::Bad(status, remark) => {
@@ -348,16 +423,13 @@ impl Report {
                 }
                 self.status.get_or_insert(status);
                 if self.errors.len() < LISTED {
-                    let (line, code) = (remark.line, status.code());
-                    self.errors
-                        .push(json!({"line": line, "code": code, "message": remark.text}));
+                    self.errors.push(described(&remark, Some(status)));
                 }
             }
             Event::Note(remark) => {
                 self.progress
                     .note(&format!("note: {}", placed(&self.name, &remark)));
-                self.notes
-                    .push(json!({"line": remark.line, "message": remark.text}));
+                self.notes.push(described(&remark, None));
             }
             _ => {}
         }
@@ -386,8 +458,13 @@ impl Report {
         } else {
             "imported"
         };
-        let mut summary = format!("{verb} {}, {}", counted(rows, "row"), human_bytes(bytes));
-        for (count, noun) in [(expired, "expired row"), (locks, "lock"), (bad, "bad row")] {
+        let noun = self.noun;
+        let mut summary = format!("{verb} {}, {}", counted(rows, noun), human_bytes(bytes));
+        for (count, noun) in [
+            (expired, &*format!("expired {noun}")),
+            (locks, "lock"),
+            (bad, &*format!("bad {noun}")),
+        ] {
             if count > 0 {
                 summary += &format!("; {} left out", counted(count, noun));
             }

@@ -163,7 +163,9 @@ fn the_page_has_the_real_limits() {
     ]);
     section(page, "Redis", &[
         ("String", bytes(dunlin_redis::Config::default().max_value_len), "`redis.max_value_bytes`. Less on small machines"),
-        ("Hash", bytes(WHOLE_LEN), ""),
+        ("Hash, list, set or sorted set", bytes(WHOLE_LEN), ""),
+        ("Keys of a command such as `SUNION`", format!("{}, with {}", count(constant("interfaces/redis/src/command", "MAX_KEYS")), bytes(constant("interfaces/redis/src/command", "MAX_SOURCE_BYTES"))), ""),
+        ("Random members with a negative count", count(constant("interfaces/redis/src/command", "MAX_PICKS")), ""),
         ("Keys in a page of `SCAN`", count(constant("interfaces/redis/src/command", "MAX_COUNT")), ""),
         ("Source of a script", bytes(constant("interfaces/redis/src/lua", "MAX_SOURCE_LEN")), ""),
         ("Memory of a script", bytes(constant("interfaces/redis/src/lua", "MAX_MEMORY")), ""),
