@@ -60,7 +60,7 @@ fn a_failover_keeps_all_promises_although_the_region_runs() {
         Case::RestoredEarly,
         Case::FinishedWithHalf,
     ];
-    explore(SEEDS / 3, &cases, 1, |seed, broken, is_traced| {
+    explore(SEEDS, &cases, 1, |seed, broken, is_traced| {
         schedule::run_in_regions(
             seed | FAILOVERS | (seed % 2 * FAST),
             false,
