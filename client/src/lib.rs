@@ -178,6 +178,8 @@ pub use dunlin_protocol::{
     Topology, UploadId,
 };
 
+pub use dunlin_protocol::message::{NodeSettings, SettingChange};
+pub use dunlin_protocol::{ClusterSetting, ClusterSettings};
 pub use dunlin_protocol::{
     Consistency, DefaultLevels, ExtendedSettings, Failover, KeyspaceSettings,
     ParseConsistencyError, RegionAnswers, RegionOutage, RegionSettings, RegionalReceipt,

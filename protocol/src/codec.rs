@@ -343,6 +343,8 @@ impl ClientRequest {
             Self::RepairStatus => Opcode::ClientRepair,
             Self::Activity => Opcode::ClientActivity,
             Self::DiskSpace => Opcode::ClientDiskSpace,
+            Self::Settings => Opcode::ClientSettings,
+            Self::ChangeSetting(..) => Opcode::ClientChangeSetting,
             Self::AutoRemove => Opcode::ClientAutoRemove,
             Self::SetAutoRemove(..) => Opcode::ClientSetAutoRemove,
             Self::Pace(_) => Opcode::ClientPace,
@@ -374,6 +376,7 @@ impl ClientRequest {
             | Self::RepairStatus
             | Self::Activity
             | Self::DiskSpace
+            | Self::Settings
             | Self::AutoRemove
             | Self::Overloaded
             | Self::AcceptClock => (),
@@ -381,6 +384,7 @@ impl ClientRequest {
             Self::SetAutoRemove(millis, epoch) => encode_body(out, &(millis, epoch)),
             Self::Charge(keyspace, count) => encode_body(out, &(keyspace, count)),
             Self::Neighbors(keyspace) => encode_body(out, keyspace),
+            Self::ChangeSetting(change, epoch) => encode_body(out, &(change, epoch)),
             Self::Pace(bytes) => encode_body(out, bytes),
             Self::Hot(asked) => encode_body(out, asked),
             Self::Change { change, epoch } => encode_body(out, &(change, epoch)),
@@ -440,6 +444,9 @@ impl ClientRequest {
             Opcode::ClientRepair => empty(frame).map(|()| Self::RepairStatus),
             Opcode::ClientActivity => empty(frame).map(|()| Self::Activity),
             Opcode::ClientDiskSpace => empty(frame).map(|()| Self::DiskSpace),
+            Opcode::ClientSettings => empty(frame).map(|()| Self::Settings),
+            Opcode::ClientChangeSetting => decode_body(opcode, &frame.body)
+                .map(|(change, epoch)| Self::ChangeSetting(change, epoch)),
             Opcode::ClientAutoRemove => empty(frame).map(|()| Self::AutoRemove),
             Opcode::ClientSetAutoRemove => decode_body(opcode, &frame.body)
                 .map(|(millis, epoch)| Self::SetAutoRemove(millis, epoch)),

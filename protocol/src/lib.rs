@@ -97,6 +97,7 @@ pub use topology::{
     KeyspaceNameError, MAX_REPLICAS, Member, MemberChange, Moving, PreferenceList, Quorums,
     ReplicaSet, Replicas, Setting, Size, Topology,
 };
+pub use topology::{ClusterSetting, ClusterSettings};
 pub use topology::{DefaultLevels, ExtendedSettings, FormerName, KeyspaceSettings};
 pub use topology::{Extended, Extension, NeedsFinish, RegionSettings, Replication, Serial};
 pub use topology::{Failover, RegionOutage};

@@ -76,6 +76,8 @@ impl Version {
     /// The version that brought the creation times of keyspaces, conditions on tombstones, shared
     /// Redis scripts, and S3's CORS rules and completion markers.
     pub const FRONT_ENDS: Self = Self(4);
+    /// The version that brought [`ClusterSettings`](crate::ClusterSettings).
+    pub const SETTINGS: Self = Self(4);
     /// The version that brought typed [commands](crate::Command), and results in the lineage.
     pub const COMMANDS: Self = Self(4);
 

@@ -8,4 +8,5 @@ pub(crate) mod inspection;
 pub(crate) mod keyspaces;
 pub(crate) mod moves;
 pub(crate) mod repair;
+pub(crate) mod settings;
 pub(crate) mod upgrade;

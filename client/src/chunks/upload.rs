@@ -111,6 +111,13 @@ impl Upload {
             let message = format!("a chunk has 1 KiB to 1 MiB, not {chunk_len} bytes");
             return Err(Error::refused(Status::InvalidArgument, message));
         }
+        if len.expected > Some(self.core.max_value_len())
+            && self.core.names().version() >= dunlin_protocol::Version::SETTINGS
+        {
+            // The cluster may have raised its limit. Without an answer, the known one applies.
+            let epoch = self.core.topology().epoch;
+            let _ = self.core.refresh(epoch, self.core.timeout()).await;
+        }
         let most = u64::from(chunk_len) * u64::from(Manifest::MAX_CHUNKS);
         let most = most.min(self.core.max_value_len()).min(self.max_len);
         let check = |so_far: u64, is_end: bool| match len.exact {

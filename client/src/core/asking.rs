@@ -117,6 +117,7 @@ impl Core {
                 ClientRequest::Change { .. }
                     | ClientRequest::ChangeRegion(..)
                     | ClientRequest::ChangeRegions { .. }
+                    | ClientRequest::ChangeSetting(..)
                     | ClientRequest::EditKeyspace(..)
                     | ClientRequest::SetAutoRemove(..)
                     | ClientRequest::ConfigureKeyspace(..)

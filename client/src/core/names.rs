@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use dunlin_protocol::{
-    Canary, DefaultLevels, Epoch, FormerName, KeyspaceId, Operation, Topology, Version,
+    Canary, ClusterSettings, DefaultLevels, Epoch, FormerName, KeyspaceId, Operation, Topology,
+    Version,
 };
 use serde::Deserialize;
 
@@ -27,6 +28,7 @@ struct Extension {
     levels: BTreeMap<KeyspaceId, DefaultLevels>,
     keep_deleted: BTreeMap<KeyspaceId, u64>,
     auto_remove: AutoRemove,
+    settings: ClusterSettings,
     created: BTreeMap<KeyspaceId, dunlin_protocol::Millis>,
 }
 
@@ -43,6 +45,10 @@ impl Names {
 
     pub(crate) fn version(&self) -> Version {
         self.extension.version.unwrap_or(Version::OLDEST)
+    }
+
+    pub(crate) fn settings(&self) -> &ClusterSettings {
+        &self.extension.settings
     }
 
     pub(crate) fn levels(&self, keyspace: KeyspaceId) -> DefaultLevels {

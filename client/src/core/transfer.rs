@@ -44,7 +44,8 @@ struct Silence {
 impl Core {
     /// Returns the maximum length of a value, as far as the nodes have told it.
     pub(crate) fn max_value_len(&self) -> u64 {
-        self.pool.max_value_len()
+        let shared = self.names().settings().max_value_bytes();
+        shared.unwrap_or_else(|| self.pool.max_value_len())
     }
 
     /// Waits until there is capacity for a chunk among those in flight. Beside another keyspace's

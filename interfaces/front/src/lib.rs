@@ -17,9 +17,12 @@ mod levels;
 mod link;
 #[cfg(feature = "listener")]
 mod listener;
+mod live;
 #[cfg(feature = "listener")]
 mod metrics;
 mod pool;
+#[cfg(feature = "listener")]
+mod public_tls;
 #[cfg(feature = "listener")]
 mod pulse;
 mod refusal;
@@ -34,6 +37,7 @@ pub use budget::{Budget, Reserved};
 pub use deadline::Deadline;
 pub use gate::{Disruption, Gate};
 pub use levels::{Levels, is_serial_off};
+pub use live::Live;
 pub use refusal::{authorize, refusal};
 pub use settings::Settings;
 #[cfg(feature = "listener")]
@@ -42,6 +46,7 @@ pub use {
     link::{Cluster, Link, report},
     listener::{Connection, Front, Handler, Listener, Protocol, Slot, Stream},
     metrics::Metrics,
+    public_tls::PublicTls,
     pulse::{Busy, Closing, Endless, Pulse},
 };
 

@@ -19,6 +19,7 @@ use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 use crate::metrics::Sources;
+use crate::public_tls::PublicTls;
 use crate::refusal::{Error, authorize, refusal};
 
 /// Backoff after a failed connection.
@@ -46,6 +47,7 @@ pub struct Cluster {
     has_auto_batching: bool,
     read: Read,
     pub(crate) metrics: Sources,
+    pub(crate) public_tls: Option<PublicTls>,
     liveness: Liveness,
 }
 
@@ -94,6 +96,7 @@ impl Cluster {
             has_auto_batching: true,
             read: Arc::new(read),
             metrics: Sources::default(),
+            public_tls: None,
             liveness: Liveness(Arc::new(|| Ok(()))),
         }
     }
@@ -111,6 +114,12 @@ impl Cluster {
     #[doc(hidden)]
     pub fn with_doors(self, doors: Doors) -> Self {
         Self { doors, ..self }
+    }
+
+    /// Also serves this public certificate.
+    #[doc(hidden)]
+    pub fn with_public_tls(self, public_tls: Option<PublicTls>) -> Self {
+        Self { public_tls, ..self }
     }
 
     /// Sets whether single requests that arrive together are sent as batches. By default they are.

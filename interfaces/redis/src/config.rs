@@ -6,7 +6,7 @@ use dunlin_client::Consistency;
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub struct Config {
-    /// The keyspace of each database number. There must be at least one.
+    /// The keyspace of each database number. While there is none, commands wait.
     pub databases: Vec<String>,
     /// The consistency of connections that choose none.
     pub consistency: Option<Consistency>,

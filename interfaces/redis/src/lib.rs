@@ -30,7 +30,7 @@ mod store;
 pub use command::value_created_by;
 pub use config::Config;
 #[cfg(feature = "listener")]
-pub use listener::start;
+pub use listener::{start, start_live};
 pub use loopback::Caller;
 pub use session::Service;
 

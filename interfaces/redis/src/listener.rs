@@ -6,7 +6,7 @@ use std::sync::{Arc, OnceLock};
 
 use dunlin_client::{Client, Error, boxed};
 use dunlin_front::{
-    Boxed, Budget, Busy, Certified, Cluster, Connection, Front, Handler, Listener, Protocol,
+    Boxed, Budget, Busy, Certified, Cluster, Connection, Front, Handler, Listener, Live, Protocol,
     Settings, Slot,
 };
 use dunlin_protocol::Rights;
@@ -63,7 +63,20 @@ struct Accepted {
 /// # Errors
 /// Fails if the address or the certificates cannot be used, or if the system has no thread left.
 pub fn start(settings: Settings, config: &Config, cluster: Cluster) -> io::Result<Listener> {
+    start_live(settings, &Live::new(config.clone()), cluster)
+}
+
+/// Like [`start`], with settings that may change. Scripts stay on or off.
+///
+/// # Errors
+/// Fails likewise.
+pub fn start_live(
+    settings: Settings,
+    config: &Live<Config>,
+    cluster: Cluster,
+) -> io::Result<Listener> {
     let scripts = config
+        .get()
         .has_scripts
         .then(|| Arc::new(Interpreters::default()) as Arc<dyn Scripts>);
     let service = Service::with_scripts(config.clone(), scripts);

@@ -26,4 +26,4 @@ mod wire;
 #[doc(hidden)]
 pub use error::{Code, Error};
 #[cfg(feature = "server")]
-pub use server::{OPEN_ACCESS_KEY, OPEN_SECRET_KEY, Options, start};
+pub use server::{OPEN_ACCESS_KEY, OPEN_SECRET_KEY, Options, start, start_live};

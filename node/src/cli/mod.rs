@@ -137,6 +137,7 @@ fn send<'a>(common: &'a Common, request: Request, output: &'a mut Output) -> Run
         }
         Request::Recover(recover) => Box::pin(members::recover(common, recover, output)),
         Request::Upgrade(task) => Box::pin(upgrade::run(common, task, output)),
+        Request::Cluster(task) => Box::pin(cluster::settings::run(common, task, output)),
         Request::Clock(task) => Box::pin(clock::run(common, task, output)),
         Request::Keyspace(task) => Box::pin(keyspace::run(common, task, output)),
         Request::Backup(task) => Box::pin(backup::run(common, task, output)),

@@ -37,7 +37,7 @@ pub enum DaemonError {
         /// The system's error.
         source: io::Error,
     },
-    /// The configuration file has become invalid since the process started.
+    /// The configuration file has become invalid, or names files that cannot be used.
     #[error("{0}")]
     Config(String),
     /// Something failed on this machine.

@@ -9,8 +9,9 @@ use dunlin_front::{Cluster, Listener, Settings};
 use dunlin_protocol::NodeId;
 
 use super::nodes::Running;
+use super::settings::Shared;
 use super::{DaemonError, metrics, own};
-use crate::config::{Config, CrossKey, FrontEnd, HttpSection};
+use crate::config::{FrontEnd, HttpSection};
 
 /// Starts the front ends. They reach the nodes of this process through their `doors`, and show
 /// other nodes the certificate of the first running one. `nodes` includes those that start later.
@@ -20,6 +21,7 @@ pub(super) fn start(
     nodes: &[(NodeId, SocketAddr)],
     doors: Doors,
     metrics: metrics::Reader,
+    shared: &Shared,
 ) -> Result<Vec<Listener>, DaemonError> {
     if listeners.is_empty() {
         return Ok(Vec::new());
@@ -46,16 +48,11 @@ pub(super) fn start(
     // A batch has one span and one line in the log of slow requests, and neither names a key.
     let is_inspected = carries_traces || first.config.tracing.tracer.shows_keys;
     let cluster = cluster.with_auto_batching(!is_inspected).with_doors(doors);
+    let cluster = cluster.with_public_tls(shared.public.as_ref().map(|it| it.tls.clone()));
     listeners
         .iter()
         .map(|(front_end, section)| {
-            listen(
-                *front_end,
-                section,
-                &first.config,
-                cluster.clone(),
-                carries_traces,
-            )
+            listen(*front_end, section, shared, cluster.clone(), carries_traces)
         })
         .collect()
 }
@@ -63,7 +60,7 @@ pub(super) fn start(
 fn listen(
     front_end: FrontEnd,
     section: &HttpSection,
-    config: &Config,
+    shared: &Shared,
     cluster: Cluster,
     carries_traces: bool,
 ) -> Result<Listener, DaemonError> {
@@ -87,24 +84,8 @@ fn listen(
     };
     let started = match front_end {
         FrontEnd::Http => dunlin_http::Server::start(settings, cluster).map(Listener::from),
-        FrontEnd::Redis => {
-            let redis = config.redis.as_ref().expect("it is listed");
-            let mut options = dunlin_redis::Config::default();
-            options.databases.clone_from(&redis.databases);
-            (options.consistency, options.has_scripts) = (redis.consistency, redis.scripts);
-            options.splits = redis.cross_key == CrossKey::Split;
-            options.has_strict_integers = redis.strict_integers;
-            let fitting = options.max_value_len.min(settings.memory / 4);
-            options.max_value_len = redis.max_value_bytes.unwrap_or(fitting);
-            dunlin_redis::start(settings, &options, cluster)
-        }
-        FrontEnd::S3 => {
-            let s3 = config.s3.as_ref().expect("it is listed");
-            let mut options = dunlin_s3::Options::default();
-            (options.consistency, options.domain) = (s3.consistency, s3.domain.clone());
-            options.accepts_sigv2 = s3.presigned_sigv2;
-            dunlin_s3::start(settings, &options, cluster)
-        }
+        FrontEnd::Redis => dunlin_redis::start_live(settings, &shared.redis, cluster),
+        FrontEnd::S3 => dunlin_s3::start_live(settings, &shared.s3, cluster),
         _ => unreachable!("the core has the version of this crate, and no other front end"),
     };
     let listener =

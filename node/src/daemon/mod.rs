@@ -17,6 +17,7 @@ mod node;
 mod nodes;
 mod own;
 mod renewal;
+mod settings;
 mod stat;
 mod traces;
 
@@ -26,6 +27,7 @@ use std::time::Duration;
 
 use dunlin_client::{boxed, join_all};
 use tokio::sync::watch;
+use tokio::task::JoinSet;
 
 use crate::config::{Config, check_public_address};
 use nodes::Nodes;
@@ -53,6 +55,8 @@ pub struct Reloader(watch::Sender<()>);
 pub struct Serving {
     listeners: Vec<dunlin_front::Listener>,
     nodes: Nodes,
+    /// The tasks that look at files after a reload. They end with this set.
+    _reloads: JoinSet<()>,
     traces: Option<traces::Exporter>,
     /// How long requests may take to end when the process stops.
     drain_timeout: Duration,
@@ -99,6 +103,15 @@ impl Daemon {
             return Ok(None);
         };
         let (mut listeners, drain_timeout) = (first.listeners(), first.shutdown);
+        let shared = Arc::new(settings::Shared::new(first)?);
+        let mut reloads = JoinSet::new();
+        reloads.spawn(boxed(settings::edits::report(
+            self.file.clone(),
+            &self.reloader,
+        )));
+        if let Some(public) = shared.public.clone() {
+            reloads.spawn(boxed(public.follow(self.reloader.clone())));
+        }
         for warning in address_warnings(&configs) {
             tracing::warn!("{warning}");
         }
@@ -116,6 +129,7 @@ impl Daemon {
             &self.reloader,
             spans,
             self.harness.clone(),
+            shared.clone(),
         );
         let Some(running) = nodes.first().await else {
             return nodes.ended().await.map(|()| None);
@@ -126,7 +140,8 @@ impl Daemon {
             harness.connect(&mut doors).map_err(DaemonError::local)?;
         }
         Ok(Some(Serving {
-            listeners: front_ends::start(&listeners, &running, &all, doors, metrics)?,
+            listeners: front_ends::start(&listeners, &running, &all, doors, metrics, &shared)?,
+            _reloads: reloads,
             nodes,
             traces,
             drain_timeout,
@@ -136,7 +151,7 @@ impl Daemon {
 
 impl Reloader {
     /// Each node reads its certificate files again, and renews its certificate if that is due.
-    /// Nodes that have failed start again.
+    /// Nodes that have failed start again. Edits of the configuration are logged, but not applied.
     pub fn reload(&self) {
         self.0.send_replace(());
     }

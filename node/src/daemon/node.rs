@@ -11,14 +11,14 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::sleep;
 
 use super::nodes::{Node, Running};
+use super::settings::cluster::Follower;
+use super::settings::{Shared, certificates};
 use super::traces::SpanQueue;
 use super::{DaemonError, Harness, Reloader, cache, joining, marker, renewal};
 use crate::config::Config;
 use crate::{Environment, Server, follow_certificates};
 
-/// How often the node checks its certificate files for changes.
-const CERTIFICATE_PERIOD: Duration = Duration::from_secs(10);
-/// How often it looks whether its certificate has to be renewed.
+/// How often the node looks whether its certificate has to be renewed.
 const RENEWAL_PERIOD: Duration = Duration::from_secs(600);
 /// Longest time for which a founder waits for a call before it bootstraps.
 const MAX_BOOTSTRAP_DELAY: Duration = Duration::from_secs(10);
@@ -40,6 +40,7 @@ pub(super) struct Orders {
     /// Where the HTTP interface reaches the node.
     pub(super) door: Door,
     pub(super) harness: Option<Arc<dyn Harness>>,
+    pub(super) shared: Arc<Shared>,
 }
 
 /// Runs a node until it is told to stop, or stops for a reason of its own.
@@ -69,6 +70,7 @@ async fn serve(mut config: Config, orders: Orders) -> Result<(), DaemonError> {
         reloader,
         door,
         harness,
+        shared,
     } = orders;
     let (mut reading, mut renewing) = (reloader.0.subscribe(), reloader.0.subscribe());
     let outdated = marker::check_empty(&config)?;
@@ -98,6 +100,8 @@ async fn serve(mut config: Config, orders: Orders) -> Result<(), DaemonError> {
         let _ = fs::remove_file(file);
     }
     let marking = marker::keep(&config, server.probe());
+    let settings = Follower::new(&config, &shared, server.probe());
+    let describing = certificates::describe(&config, &shared, server.probe());
     let address = server.local_addr().map_err(DaemonError::local)?;
     let (cluster, transport) = (server.cluster(), server.transport());
     let (version, commit) = (env!("CARGO_PKG_VERSION"), option_env!("DUNLIN_COMMIT"));
@@ -123,12 +127,13 @@ async fn serve(mut config: Config, orders: Orders) -> Result<(), DaemonError> {
     let wake = async || {
         tokio::select! {
             Ok(()) = reading.changed() => {}
-            () = sleep(CERTIFICATE_PERIOD) => {}
+            () = sleep(certificates::PERIOD) => {}
         }
     };
     let due = async || {
         tokio::select! {
             Ok(()) = renewing.changed() => {}
+            () = settings.new_names.notified() => {}
             () = sleep(RENEWAL_PERIOD) => {}
         }
     };
@@ -140,6 +145,9 @@ async fn serve(mut config: Config, orders: Orders) -> Result<(), DaemonError> {
         biased;
         served = server.run(stop) => served?,
         never = marking => match never {},
+        never = settings.follow() => match never {},
+        never = settings.propose_databases(cluster, address) => match never {},
+        never = describing => match never {},
         never = follow_certificates(&config, &transport, expiry, wake) => match never {},
         never = renewal::renew(&config, cluster, address, due) => match never {},
         never = cache::follow_memory(probe, config.storage.cache_bytes) => match never {},

@@ -13,6 +13,7 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, MissedTickBehavior, interval_at};
 
 use super::node::{self, Orders};
+use super::settings::Shared;
 use super::traces::{SpanCounts, SpanQueue};
 use super::{DaemonError, Harness, Reloader};
 use crate::config::Config;
@@ -46,6 +47,7 @@ pub(super) struct Nodes {
     reloads: watch::Receiver<()>,
     spans: Option<SpanQueue>,
     harness: Option<Arc<dyn Harness>>,
+    shared: Arc<Shared>,
 }
 
 /// A node that runs.
@@ -74,6 +76,7 @@ impl Nodes {
         reloader: &Reloader,
         spans: Option<SpanQueue>,
         harness: Option<Arc<dyn Harness>>,
+        shared: Arc<Shared>,
     ) -> Self {
         let (opened, hear_opened) = mpsc::unbounded_channel();
         let mut nodes = Self {
@@ -90,6 +93,7 @@ impl Nodes {
             reloads: reloader.0.subscribe(),
             spans,
             harness,
+            shared,
         };
         for config in configs {
             nodes.spawn(config, opened.clone());
@@ -106,6 +110,7 @@ impl Nodes {
             stopping: self.stop.subscribe(),
             reloader: self.reloader.clone(),
             harness: self.harness.clone(),
+            shared: self.shared.clone(),
             door: self.doors.add(config.id),
         };
         let run = move || (config.clone(), node::run(config, orders));

@@ -128,6 +128,7 @@ impl Cluster {
             },
             http: None,
             s3: None,
+            public_tls: None,
             redis: None,
             tracing: Default::default(),
             wan: None,

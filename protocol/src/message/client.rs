@@ -17,6 +17,7 @@ use crate::message::joining::{Admission, Joining};
 use crate::message::peer::{ReplicaPage, ReplicaScan};
 use crate::message::recovery::RecoveryStatus;
 use crate::message::repair::{RepairStatus, Unit};
+use crate::message::settings::{NodeSettings, SettingChange};
 use crate::message::upgrade::{Upgrade, Versions};
 use crate::operation::{Action, Operation, Outcome, Terms};
 use crate::receipt::RegionalReceipt;
@@ -185,6 +186,10 @@ pub enum ClientRequest {
     Charge(KeyspaceId, u32),
     /// Tell whether other keyspaces than this one are in use. If so, the outcome's number is 1.
     Neighbors(KeyspaceId),
+    /// Tell what the node has read from its own files.
+    Settings,
+    /// Change a cluster setting, in this epoch only.
+    ChangeSetting(SettingChange, Epoch),
 }
 
 impl ClientRequest {
@@ -231,7 +236,7 @@ impl ClientRequest {
             }
             Self::Upgrade(Upgrade::Show) | Self::Activity | Self::DiskSpace | Self::Pace(_) => None,
             // The node checks each keyspace that it would show.
-            Self::Hot(_) | Self::AutoRemove => None,
+            Self::Hot(_) | Self::AutoRemove | Self::Settings => None,
             Self::Overloaded => None,
             Self::Charge(keyspace, _) | Self::Neighbors(keyspace) => {
                 Some((keyspace.owner(), Right::Read))
@@ -244,6 +249,7 @@ impl ClientRequest {
             | Self::AcceptClock
             | Self::SetAutoRemove(..)
             | Self::LearnTopology(_)
+            | Self::ChangeSetting(..)
             | Self::Recovery(_)
             | Self::Upgrade(_)
             | Self::ReplicaScan(_)
@@ -369,6 +375,8 @@ pub enum ReplyBody {
     AutoRemove(Box<AutoRemoveStatus>),
     /// The reply to [`ClientRequest::Recovery`].
     Recovery(Box<RecoveryStatus>),
+    /// The reply to [`ClientRequest::Settings`].
+    Settings(Box<NodeSettings>),
     /// The reply to [`ClientRequest::Batch`].
     #[serde(skip)]
     Batch(BatchReply),

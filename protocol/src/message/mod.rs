@@ -25,6 +25,7 @@ mod peer;
 mod recovery;
 mod region;
 mod repair;
+mod settings;
 mod upgrade;
 
 pub use activity::{Activity, DiskSpace, RequestActivity, Timings};
@@ -56,6 +57,7 @@ pub use repair::{
     AskChanges, AskRoots, AskSurvey, Changes, Cut, KeyspaceRepair, Load, Notice, RepairReply,
     RepairRequest, RepairStatus, Roots, Unit,
 };
+pub use settings::{NodeSettings, SettingChange};
 pub use upgrade::{Upgrade, Versions};
 
 pub use crate::version::Version;
@@ -123,10 +125,12 @@ pub enum Opcode {
     ClientNeighbors = 0x61,
     ClientChangeRegion = 0x64,
     ClientAbandoned = 0x65,
+    ClientSettings = 0x66,
+    ClientChangeSetting = 0x67,
 }
 
 impl Opcode {
-    const ALL: [Self; 57] = [
+    const ALL: [Self; 59] = [
         Self::Hello,
         Self::Welcome,
         Self::Trace,
@@ -158,6 +162,8 @@ impl Opcode {
         Self::ClientRepair,
         Self::ClientActivity,
         Self::ClientDiskSpace,
+        Self::ClientSettings,
+        Self::ClientChangeSetting,
         Self::ClientPace,
         Self::ClientScanAttributes,
         Self::ClientConfigureKeyspace,
@@ -231,6 +237,7 @@ impl Opcode {
             Self::PeerCommits => Version::FAST_ROUND,
             Self::ClientBatch | Self::PeerBatch => Version::BATCHES,
             Self::ClientDiskSpace => Version::DISK_SPACE,
+            Self::ClientSettings | Self::ClientChangeSetting => Version::SETTINGS,
             Self::ClientPace => Version::SCHEDULER,
             Self::ClientScanAttributes => Version::S3,
             Self::ClientConfigureKeyspace => Version::DEFAULT_LEVELS,

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use super::{AutoRemove, DefaultLevels, FormerName, Topology};
+use super::{AutoRemove, ClusterSettings, DefaultLevels, FormerName, Topology};
 use crate::id::{Epoch, KeyspaceId, NodeId};
 use crate::time::Millis;
 use crate::version::Version;
@@ -44,6 +44,9 @@ pub struct Extension {
     /// The automatic removal of dead nodes.
     #[serde(default, skip_serializing_if = "AutoRemove::is_unused")]
     pub auto_remove: AutoRemove,
+    /// The settings that override those in the nodes' files.
+    #[serde(default, skip_serializing_if = "ClusterSettings::is_empty")]
+    pub settings: ClusterSettings,
     /// When each keyspace was created. Older ones have the time of the first change in version 4.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub created: BTreeMap<KeyspaceId, Millis>,
@@ -113,6 +116,7 @@ impl Extension {
             former_names: Vec::new(),
             levels: BTreeMap::new(),
             auto_remove: AutoRemove::default(),
+            settings: ClusterSettings::default(),
             created: BTreeMap::new(),
         }
     }
@@ -146,6 +150,9 @@ impl Extension {
         }
         if !self.auto_remove.is_unused() {
             self.require(Version::AUTO_REMOVE, "auto-remove")?;
+        }
+        if !self.settings.is_empty() {
+            self.require(Version::SETTINGS, "a cluster setting")?;
         }
         if !self.created.is_empty() {
             self.require(Version::FRONT_ENDS, "the creation time of a keyspace")?;

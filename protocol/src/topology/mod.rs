@@ -6,6 +6,7 @@
 mod assignment;
 mod auto_remove;
 mod change;
+mod cluster_settings;
 mod dropping;
 mod extension;
 mod failover;
@@ -30,6 +31,7 @@ use crate::key_prefix::KeyPrefix;
 pub use self::assignment::Assignment;
 pub use self::auto_remove::AutoRemove;
 pub use self::change::{Change, MemberChange, Moving};
+pub use self::cluster_settings::{ClusterSetting, ClusterSettings};
 pub use self::dropping::DropWait;
 pub use self::extension::{Extended, Extension, NeedsFinish};
 pub use self::failover::{Failover, RegionOutage};

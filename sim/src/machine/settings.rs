@@ -67,6 +67,7 @@ impl Settings {
             network: TransportSettings::default(),
             http: None,
             s3: None,
+            public_tls: None,
             redis: None,
             tracing: Default::default(),
             shutdown: Duration::ZERO,

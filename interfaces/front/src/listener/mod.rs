@@ -82,7 +82,7 @@ impl Listener {
     ) -> io::Result<Self> {
         let tls = settings
             .tls
-            .then(|| Tls::new(protocol, cluster.credentials()));
+            .then(|| Tls::new(protocol, cluster.credentials(), cluster.public_tls.clone()));
         let tls = tls.transpose()?;
         let listener = TcpListener::bind(settings.listen)?;
         widen_backlog(&listener, &settings)?;

@@ -5,19 +5,19 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dunlin_client::Credentials;
-use rustls::crypto::CryptoProvider;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
-use rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};
+use rustls::server::{Acceptor, NoServerSessionStorage, WebPkiClientVerifier};
 use rustls::{RootCertStore, ServerConfig, version};
 use tokio::io::{AsyncWriteExt, copy, sink};
 use tokio::net::TcpStream;
 use tokio::sync::watch;
-use tokio_rustls::TlsAcceptor;
+use tokio_rustls::LazyConfigAcceptor;
 use tokio_rustls::server::TlsStream;
 
 use super::Protocol;
 use crate::access::{Certified, Verifier};
+use crate::public_tls::{PublicTls, provider};
 use crate::wire::{Tap, Wire};
 
 /// How long a refused client has to read why.
@@ -27,28 +27,41 @@ const LINGER: Duration = Duration::from_secs(5);
 #[derive(Clone, Debug)]
 pub(crate) struct Tls {
     protocol: &'static Protocol,
-    config: watch::Sender<Arc<ServerConfig>>,
+    public: Option<PublicTls>,
+    config: watch::Sender<Configs>,
     /// The verifier of `config`, for the connections that are already open.
     verifier: watch::Sender<Verifier>,
+}
+
+/// Separate configurations keep TLS 1.2 away from the node's certificate.
+#[derive(Clone, Debug)]
+pub(crate) struct Configs {
+    own: Arc<ServerConfig>,
+    public: Option<Arc<ServerConfig>>,
 }
 
 impl Tls {
     /// # Errors
     /// Fails if the certificates cannot be used.
-    pub(crate) fn new(protocol: &'static Protocol, credentials: &Credentials) -> io::Result<Self> {
-        let (config, verifier) = config(protocol, credentials)?;
+    pub(crate) fn new(
+        protocol: &'static Protocol,
+        credentials: &Credentials,
+        public: Option<PublicTls>,
+    ) -> io::Result<Self> {
+        let (config, verifier) = config(protocol, credentials, public.as_ref())?;
         Ok(Self {
             protocol,
-            config: watch::Sender::new(Arc::new(config)),
+            public,
+            config: watch::Sender::new(config),
             verifier: watch::Sender::new(verifier),
         })
     }
 
     /// Uses other certificates from now on. Keeps the present ones if those cannot be used.
     pub(crate) fn renew(&self, credentials: &Credentials) {
-        match config(self.protocol, credentials) {
+        match config(self.protocol, credentials, self.public.as_ref()) {
             Ok((config, verifier)) => {
-                self.config.send_replace(Arc::new(config));
+                self.config.send_replace(config);
                 self.verifier.send_replace(verifier);
             }
             // The node itself warns about certificates that it cannot use.
@@ -57,7 +70,7 @@ impl Tls {
     }
 
     /// Returns a receiver that learns when other certificates are used.
-    pub(crate) fn renewed(&self) -> watch::Receiver<Arc<ServerConfig>> {
+    pub(crate) fn renewed(&self) -> watch::Receiver<Configs> {
         self.config.subscribe()
     }
 
@@ -77,8 +90,22 @@ impl Tls {
         }
         // In this order, no renewal after the configuration was read goes unnoticed.
         let verifier = self.verifier.subscribe();
-        let config = self.config.borrow().clone();
-        let handshake = TlsAcceptor::from(config).accept(Wire::new(stream, tap));
+        let Configs { own, public } = self.config.borrow().clone();
+        let mut hello = LazyConfigAcceptor::new(Acceptor::default(), Wire::new(stream, tap));
+        let start = match (&mut hello).await {
+            Ok(start) => start,
+            Err(error) => {
+                if let Some(wire) = hello.take_io() {
+                    linger(wire).await;
+                }
+                return Err(error);
+            }
+        };
+        let is_public = self
+            .public
+            .as_ref()
+            .is_some_and(|it| it.serves(start.client_hello().server_name()));
+        let handshake = start.into_stream(public.filter(|_| is_public).unwrap_or(own));
         let stream = match handshake.into_fallible().await {
             Ok(stream) => stream,
             Err((error, wire)) => {
@@ -101,7 +128,11 @@ async fn linger(mut wire: Wire) {
     }
 }
 
-fn config(protocol: &Protocol, credentials: &Credentials) -> io::Result<(ServerConfig, Verifier)> {
+fn config(
+    protocol: &Protocol,
+    credentials: &Credentials,
+    public: Option<&PublicTls>,
+) -> io::Result<(Configs, Verifier)> {
     let certificates = |pem: &str| -> io::Result<Vec<CertificateDer<'static>>> {
         let read: Result<_, _> = CertificateDer::pem_slice_iter(pem.as_bytes()).collect();
         read.map_err(io::Error::other)
@@ -116,32 +147,39 @@ fn config(protocol: &Protocol, credentials: &Credentials) -> io::Result<(ServerC
         .allow_unauthenticated()
         .build()
         .map_err(io::Error::other)?;
-    let mut config = ServerConfig::builder_with_provider(provider())
-        .with_protocol_versions(&[&version::TLS13])
-        .map_err(io::Error::other)?
-        .with_client_cert_verifier(verifier.clone())
-        .with_single_cert(
-            certificates(&credentials.cert_pem)?,
-            key.map_err(io::Error::other)?,
-        )
-        .map_err(io::Error::other)?;
-    config.alpn_protocols = protocol
-        .alpn
-        .iter()
-        .map(|it| it.as_bytes().to_vec())
-        .collect();
-    // A resumed connection would not check the client's certificate again.
-    config.session_storage = Arc::new(NoServerSessionStorage {});
-    config.send_tls13_tickets = 0;
-    Ok((config, verifier))
-}
-
-#[allow(
-    deprecated,
-    reason = "newer versions of rustls deprecate ring, which has no post-quantum algorithms"
-)]
-fn provider() -> Arc<CryptoProvider> {
-    Arc::new(rustls::crypto::ring::default_provider())
+    let builder = |allows_tls12| {
+        let versions: &[_] = if allows_tls12 {
+            &[&version::TLS13, &version::TLS12]
+        } else {
+            &[&version::TLS13]
+        };
+        let builder =
+            ServerConfig::builder_with_provider(provider()).with_protocol_versions(versions);
+        builder
+            .map(|it| it.with_client_cert_verifier(verifier.clone()))
+            .map_err(io::Error::other)
+    };
+    let finish = |mut config: ServerConfig| {
+        config.alpn_protocols = protocol
+            .alpn
+            .iter()
+            .map(|it| it.as_bytes().to_vec())
+            .collect();
+        // A resumed connection would not check the client's certificate again.
+        config.session_storage = Arc::new(NoServerSessionStorage {});
+        config.send_tls13_tickets = 0;
+        Arc::new(config)
+    };
+    let chain = certificates(&credentials.cert_pem)?;
+    let own = builder(false)?.with_single_cert(chain, key.map_err(io::Error::other)?);
+    let own = finish(own.map_err(io::Error::other)?);
+    let public = match public {
+        Some(it) => Some(finish(
+            builder(it.allows_tls12)?.with_cert_resolver(Arc::new(it.clone())),
+        )),
+        None => None,
+    };
+    Ok((Configs { own, public }, verifier))
 }
 
 #[cfg(test)]
@@ -216,7 +254,7 @@ mod tests {
     async fn renewed_certificates_serve_new_connections() {
         dunlin_tidy::deadline();
         let (first, second) = (credentials(), credentials());
-        let tls = Tls::new(&HTTP, &first).expect("they are usable");
+        let tls = Tls::new(&HTTP, &first, None).expect("they are usable");
         assert!(is_shown(&tls, &first).await && !is_shown(&tls, &second).await);
         // While the files are replaced, they may not fit together.
         tls.renew(&Credentials {
@@ -252,7 +290,7 @@ mod tests {
             .with_client_auth_cert(vec![own.into()], key);
         let connector = TlsConnector::from(Arc::new(config.expect("usable")));
 
-        let tls = Tls::new(&HTTP, &server).expect("they are usable");
+        let tls = Tls::new(&HTTP, &server, None).expect("they are usable");
         let settings = Settings {
             stall_timeout: Duration::from_secs(600),
             ..Settings::new(([127, 0, 0, 1], 0).into())
@@ -290,7 +328,7 @@ mod tests {
     async fn renewed_certificates_end_old_connections() {
         dunlin_tidy::deadline();
         let old = credentials();
-        let tls = Tls::new(&HTTP, &old).expect("they are usable");
+        let tls = Tls::new(&HTTP, &old, None).expect("they are usable");
         let settings = Settings::new(([127, 0, 0, 1], 0).into());
         let (client_end, server_end) = connection().await;
         let serving = serve(server_end, &tls, &settings);

@@ -75,7 +75,10 @@ impl Session {
     }
 
     pub(super) fn keyspace(&self) -> &str {
-        &self.service.config.databases[self.chosen.database]
+        self.config
+            .databases
+            .get(self.chosen.database)
+            .map_or("", String::as_str)
     }
 
     pub(super) fn target(&self) -> &Target {
@@ -108,8 +111,8 @@ impl Session {
             let mut target = Target::new(
                 client,
                 self.socket.budget.clone(),
-                self.chosen.consistency,
-                &self.service.config,
+                self.level(),
+                &self.config,
             );
             if self.chosen.watch.is_some() {
                 // A transaction must not build on a value from before its `WATCH`.
@@ -117,8 +120,9 @@ impl Session {
             }
             self.target = Some(target);
         }
+        let level = self.level();
         let target = self.target.as_mut().expect("it was just made");
-        if self.chosen.consistency != Some(Consistency::Session) {
+        if level != Some(Consistency::Session) {
             // Each connection would otherwise remember thousands of versions.
             target.client = target.client.without_session();
         }
@@ -133,7 +137,7 @@ impl Session {
         password: &[u8],
     ) -> Result<(), Reply> {
         let level = match user {
-            Some(user) => self.level_named(user).map_err(|_| {
+            Some(user) => Self::level_named(user).map_err(|_| {
                 // The name is not repeated, because it may be a misplaced token.
                 Reply::Error(
                     format!("{WRONG_PASS}: the user name must be `default` or a consistency level")
@@ -159,9 +163,9 @@ impl Session {
         Ok(self.enter()?)
     }
 
-    pub(super) fn level_named(&self, name: &[u8]) -> Result<Option<Consistency>, Reply> {
+    pub(super) fn level_named(name: &[u8]) -> Result<Option<Consistency>, Reply> {
         if name.is_empty() || name.eq_ignore_ascii_case(b"default") {
-            return Ok(self.service.config.consistency);
+            return Ok(None);
         }
         quoted(name).parse().map(Some).map_err(Reply::err)
     }

@@ -21,25 +21,22 @@ impl Session {
             (Control::Auth, [password]) => self.authenticate(None, password).await?,
             (Control::Auth, [user, password]) => self.authenticate(Some(user), password).await?,
             (Control::Level, []) => {
-                return Ok(self
-                    .chosen
-                    .consistency
-                    .map_or(Reply::text("default"), Reply::text));
+                return Ok(self.level().map_or(Reply::text("default"), Reply::text));
             }
             (Control::Level, [name]) => {
-                (self.chosen.consistency, self.basis) = (self.level_named(name)?, None)
+                (self.chosen.consistency, self.basis) = (Self::level_named(name)?, None)
             }
             (Control::Auth | Control::Level, _) => return Err(SYNTAX),
             (Control::Hello, arguments) => return self.hello(arguments).await,
             (Control::Select, _) => {
                 let number = usize::try_from(integer(&words[1])?).ok();
-                let number = number.filter(|it| *it < self.service.config.databases.len());
+                let number = number.filter(|it| *it < self.config.databases.len());
                 let unknown = Reply::error("ERR DB index is out of range: see redis.databases");
                 (self.chosen.database, self.basis) = (number.ok_or(unknown)?, None);
             }
             (Control::Quit, _) => self.has_quit = true,
             (Control::Reset, _) => {
-                (self.chosen, self.target) = (Choices::new(&self.service), None);
+                (self.chosen, self.target) = (Choices::new(), None);
                 self.refresh_rights();
                 return Ok(Reply::status("RESET"));
             }

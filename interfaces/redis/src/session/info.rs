@@ -90,7 +90,7 @@ impl Session {
         }
         let sizes = &lock(shared).1;
         let may_read = |name: &str| self.rights.as_ref().is_some_and(|it| it.can_read(name));
-        let databases = self.service.config.databases.iter().enumerate();
+        let databases = self.config.databases.iter().enumerate();
         let readable = databases.filter(|(_, name)| may_read(name));
         let known = readable.filter_map(|(number, name)| Some((number, *sizes.get(name)?)));
         known.filter(|(_, size)| size.keys > 0).collect()

@@ -92,7 +92,7 @@ impl Session {
             .iter()
             .map(Glob::new)
             .collect::<Result<Vec<_>, _>>()?;
-        let databases = self.service.config.databases.len().to_string();
+        let databases = self.config.databases.len().to_string();
         let all = [
             ["appendonly", "yes"],
             ["databases", &databases],

@@ -11,6 +11,7 @@ mod info;
 mod local;
 mod scripting;
 mod service;
+mod settings;
 mod several;
 mod sharing;
 mod transaction;
@@ -23,10 +24,12 @@ use bytes::Bytes;
 use dunlin_client::{Consistency, Topology, boxed};
 use dunlin_front::Gate;
 use dunlin_protocol::{Key, Rights};
+use tokio::sync::watch;
 
 pub use self::service::Service;
 use self::transaction::{Queue, RefusedWatch, Watch};
 use crate::command::{COMMANDS, Command, Control, Fold, Form, Keys, Request};
+use crate::config::Config;
 use crate::host::Host;
 use crate::memory::Lease;
 use crate::resp::{Dialect, Limits, Reply};
@@ -44,6 +47,9 @@ const LEAST_REQUEST_BYTES: usize = 128 << 20;
 
 pub(crate) struct Session {
     service: Arc<Service>,
+    /// The settings as of the start of the wave.
+    config: Arc<Config>,
+    configs: watch::Receiver<Arc<Config>>,
     pub(crate) host: Box<dyn Host>,
     pub(crate) socket: Socket,
     pub(crate) has_quit: bool,
@@ -73,13 +79,13 @@ struct Choices {
 }
 
 impl Choices {
-    fn new(service: &Service) -> Self {
+    fn new() -> Self {
         Self {
             dialect: Dialect::Resp2,
             token: None,
             has_entered: false,
             database: 0,
-            consistency: service.config.consistency,
+            consistency: None,
             name: None,
             queue: None,
             watch: None,
@@ -98,7 +104,10 @@ impl Session {
     pub(crate) fn new(service: Arc<Service>, host: Box<dyn Host>, socket: Socket) -> Self {
         let mut session = Self {
             id: service.next_id(),
-            chosen: Choices::new(&service),
+            chosen: Choices::new(),
+            // In this order, no change goes unnoticed.
+            configs: service.settings.subscribe(),
+            config: service.settings.get(),
             rights: host.is_open().then(Rights::all),
             service,
             host,
@@ -114,7 +123,7 @@ impl Session {
     }
 
     pub(crate) fn limits(&self) -> Limits {
-        let argument_len = self.service.config.max_value_len.max(Key::MAX_LEN);
+        let argument_len = self.config.max_value_len.max(Key::MAX_LEN);
         match self.rights {
             Some(_) => Limits {
                 argument_len,
@@ -142,6 +151,12 @@ impl Session {
             }
             Err(error) => return self.refuse(error).await,
         };
+        if self.has_old_settings()
+            && let Err(error) = boxed(self.refresh_settings(command)).await
+        {
+            self.has_quit = true;
+            return self.refuse(error).await;
+        }
         if command.name != "watch" {
             self.chosen.refused_watch.note_use(&words[1..]);
         }

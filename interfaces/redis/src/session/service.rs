@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
 
+use dunlin_front::Live;
 use tokio::time::Instant;
 
 use super::info::Sizes;
@@ -13,7 +14,7 @@ use crate::store::{Cursors, Updates};
 
 /// The Redis interface of one node, without its sockets.
 pub struct Service {
-    pub(super) config: Config,
+    pub(super) settings: Live<Config>,
     pub(super) scripts: Option<Arc<dyn Scripts>>,
     pub(super) updates: Arc<Updates>,
     pub(super) cursors: Cursors,
@@ -32,16 +33,19 @@ impl Service {
     /// # Panics
     /// If the configuration has no database.
     pub fn new(config: Config) -> Arc<Self> {
-        Self::with_scripts(config, None)
-    }
-
-    pub(crate) fn with_scripts(config: Config, scripts: Option<Arc<dyn Scripts>>) -> Arc<Self> {
         assert!(
             !config.databases.is_empty(),
             "connections begin in database 0"
         );
+        Self::with_scripts(Live::new(config), None)
+    }
+
+    pub(crate) fn with_scripts(
+        settings: Live<Config>,
+        scripts: Option<Arc<dyn Scripts>>,
+    ) -> Arc<Self> {
         Arc::new(Self {
-            config,
+            settings,
             scripts,
             updates: Arc::default(),
             cursors: Cursors::default(),

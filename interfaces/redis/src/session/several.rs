@@ -22,7 +22,7 @@ pub(super) fn check_flush_mode(words: &[Bytes]) -> Result<(), Reply> {
 
 impl Session {
     pub(super) fn check_split(&self) -> Result<(), Reply> {
-        self.service.config.splits.then_some(()).ok_or(Reply::error(
+        self.config.splits.then_some(()).ok_or(Reply::error(
             "CROSSSLOT Keys in request don't hash to the same slot: Dunlin is atomic for one key. \
              With redis.cross_key = \"split\", it runs such requests key by key",
         ))
@@ -143,7 +143,10 @@ impl Session {
                 })
             }
             Whole::Flush => self.flush(&[self.keyspace().to_owned()], &words[1..]).await,
-            Whole::FlushAll => self.flush(&service.config.databases, &words[1..]).await,
+            Whole::FlushAll => {
+                self.flush(&self.config.clone().databases, &words[1..])
+                    .await
+            }
         }
     }
 
@@ -179,8 +182,8 @@ impl Session {
             let target = Target::new(
                 client,
                 self.socket.budget.clone(),
-                self.chosen.consistency,
-                &self.service.config,
+                self.level(),
+                &self.config,
             );
             let entry = audit(keyspace);
             match boxed(target.flush(&|| check(keyspace).is_ok())).await {

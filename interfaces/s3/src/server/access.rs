@@ -26,7 +26,7 @@ pub(super) const LEVEL: &str = "x-dunlin-consistency";
 
 impl Server {
     pub(super) async fn authenticate(&self, head: &mut Head) -> Result<(Caller, Signing)> {
-        let old = SignatureV2::take(head, self.options.accepts_sigv2)?;
+        let old = SignatureV2::take(head, self.options.get().accepts_sigv2)?;
         let mut is_level_unsigned = false;
         let mut method = head.header("x-amz-content-sha256").unwrap_or(UNSIGNED);
         let (caller, chain) = if let Some(signature) = old {
@@ -101,7 +101,7 @@ impl Server {
                 Credential::Certificate(certified.clone()),
             );
         }
-        let is_own = |host: &str| bucket_in(host, self.options.domain.as_deref()).is_some();
+        let is_own = |host: &str| bucket_in(host, self.options.get().domain.as_deref()).is_some();
         let checked = web::check_host(&head.http.uri, &head.http.headers, is_own);
         checked.map_err(|why| {
             Code::AccessDenied.because(format!("{why}, unless `s3.domain` is set"))

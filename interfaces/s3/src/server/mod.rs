@@ -16,7 +16,7 @@ use axum::http::{HeaderMap, HeaderValue, Method, Version};
 use axum::response::Response;
 use dunlin_client::{Consistency, boxed};
 use dunlin_front::web::{self, Failure, Source};
-use dunlin_front::{Cluster, Front, Link, Listener, Protocol, Settings, Slot};
+use dunlin_front::{Cluster, Front, Link, Listener, Live, Protocol, Settings, Slot};
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 
@@ -51,7 +51,7 @@ type Labels = ([(&'static str, &'static str); 1], [(&'static str, u16); 1]);
 
 struct Server {
     front: Arc<Front>,
-    options: Options,
+    options: Live<Options>,
     requests: Family<Labels, Counter>,
     /// Numbers the requests, so that a failure can be found in the debug log.
     next_id: AtomicU64,
@@ -63,6 +63,18 @@ struct Server {
 /// # Errors
 /// Fails if the address or the certificates cannot be used.
 pub fn start(settings: Settings, options: &Options, cluster: Cluster) -> io::Result<Listener> {
+    start_live(settings, &Live::new(options.clone()), cluster)
+}
+
+/// Like [`start`], with options that may change.
+///
+/// # Errors
+/// Fails likewise.
+pub fn start_live(
+    settings: Settings,
+    options: &Live<Options>,
+    cluster: Cluster,
+) -> io::Result<Listener> {
     Listener::start(&S3, settings, cluster, &|front| {
         let requests = Family::<Labels, Counter>::default();
         // An empty family would not be listed.
@@ -128,7 +140,7 @@ impl Server {
         web::check_fields(&http.headers)
             .map_err(|why| Code::RequestHeaderSectionTooLarge.because(why))?;
         let slot: Arc<Slot> = http.extensions.remove().expect("the connection adds it");
-        let mut head = Head::parse(http, self.options.domain.as_deref())?;
+        let mut head = Head::parse(http, self.options.get().domain.as_deref())?;
         if head.http.method == Method::OPTIONS {
             *name = "Preflight";
             *cors = boxed(self.preflight(&head)).await?;
@@ -167,7 +179,7 @@ impl Server {
             caller,
             remote,
             budget,
-            consistency: chosen.or(self.options.consistency),
+            consistency: chosen.or(self.options.get().consistency),
         };
         let response = call.run(operation, Body { source, signing }).await;
         // If the key was revoked during an upload, the handler only knows that the body has failed.

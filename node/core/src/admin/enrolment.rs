@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use dunlin_client::{Client, NodeId};
 use dunlin_protocol::message::Joining;
-use dunlin_protocol::{Change, Member, Topology};
+use dunlin_protocol::{Change, ClusterSetting, Member, Topology};
 
 use super::invitations::{Purpose, claim};
 use super::members::{CHANGE_TIMEOUT, decide};
@@ -104,7 +104,9 @@ pub fn check_address(topology: &Topology, joining: &Joining) -> Result<(), Admin
 /// asks for the present one.
 async fn certify(client: &Client, node: NodeId, joining: &Joining) -> Result<String, AdminError> {
     let issuer = issuer::find(client).await?.ok_or(AdminError::NoIssuer)?;
-    Ok(issuer.certify_node(node, &joining.hosts, &joining.key)?)
+    let mut hosts = client.cluster_settings().list(ClusterSetting::TlsNames);
+    hosts.extend_from_slice(&joining.hosts);
+    Ok(issuer.certify_node(node, &hosts, &joining.key)?)
 }
 
 #[cfg(test)]

@@ -3,7 +3,7 @@
 //! The operator's CA vouches for it. The cluster keeps it with its key in the keyspace `system`,
 //! which only nodes and cluster admins read.
 
-use dunlin_client::{Client, Credentials, NodeId};
+use dunlin_client::{Client, ClusterSetting, Credentials, NodeId};
 use dunlin_protocol::system::ISSUER;
 use serde::{Deserialize, Serialize};
 
@@ -68,8 +68,8 @@ fn read(record: &[u8]) -> Result<ClusterCa, AdminError> {
     ClusterCa::load_delegate(&record.cert_pem, &record.key_pem).map_err(|e| damaged(&e))
 }
 
-/// Returns a new certificate and key for a node whose `present` ones are due, or else `None`.
-/// Without an issuer, the operator takes care of certificates.
+/// Returns a new certificate and key for a node whose `present` ones are due or lack one of
+/// `tls.names`, or else `None`. Without an issuer, the operator takes care of certificates.
 pub async fn renew(
     client: &Client,
     node: NodeId,
@@ -78,12 +78,15 @@ pub async fn renew(
     let Some(issuer) = find(client).await? else {
         return Ok(None);
     };
+    let mut hosts = hosts_of(&present.cert_pem)?;
+    let mut missing = client.cluster_settings().list(ClusterSetting::TlsNames);
+    missing.retain(|it| !hosts.contains(it));
     // TLS goes by the machine's clock, however far the cluster's time is from it.
-    if !issuer.should_renew(&present.cert_pem, system_time())? {
+    if missing.is_empty() && !issuer.should_renew(&present.cert_pem, system_time())? {
         return Ok(None);
     }
     let key_pem = draw_key()?;
-    let hosts = hosts_of(&present.cert_pem)?;
+    hosts.append(&mut missing);
     let made = CertifiedKey {
         cert_pem: issuer.certify_node(node, &hosts, &public_key(&key_pem)?)?,
         key_pem,

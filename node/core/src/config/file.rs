@@ -11,8 +11,8 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     BootstrapSettings, Config, ConfigProblem, HttpSection, Ids, LogFormat, NetworkSection,
-    RedisSection, S3Section, StorageSection, ValuesSection, WanSection, host_of, in_range,
-    loopback,
+    PublicTlsSection, RedisSection, S3Section, StorageSection, ValuesSection, WanSection, host_of,
+    in_range, loopback,
 };
 use crate::config::TracingSection;
 use crate::config::ids::path_of;
@@ -53,6 +53,9 @@ pub struct ConfigFile {
     pub cluster: ClusterSection,
     /// The certificates.
     pub tls: TlsSection,
+    /// A public certificate for the front ends. Default: none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub public_tls: Option<PublicTlsSection>,
     /// The storage engine.
     #[serde(default)]
     pub storage: StorageSection,
@@ -257,6 +260,11 @@ impl ConfigFile {
                 cert: path(&self.tls.cert, "tls.cert")?,
                 key: path(&self.tls.key, "tls.key")?,
             },
+            public_tls: self
+                .public_tls
+                .as_ref()
+                .map(|it| it.check(folder))
+                .transpose()?,
             storage,
             scrub,
             network,

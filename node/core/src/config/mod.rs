@@ -14,6 +14,7 @@ mod listener;
 mod log;
 mod memory;
 mod network;
+mod public_tls;
 mod redis;
 mod s3;
 mod storage;
@@ -38,6 +39,7 @@ pub use listener::FrontEnd;
 pub use log::LogFormat;
 pub use memory::{available_memory, machine_memory};
 pub use network::{ETHERNET_MTU, LARGEST_MTU, NetworkSection, TransportSettings};
+pub use public_tls::PublicTlsSection;
 pub use redis::{CrossKey, RedisSection};
 pub use s3::S3Section;
 pub use storage::{ScrubPeriod, ScrubSettings, StorageSection, SyncSection};
@@ -74,6 +76,8 @@ pub struct Config {
     pub replication: u8,
     /// The files of the certificates.
     pub tls: TlsSection,
+    /// The public certificate of the front ends, if there is one.
+    pub public_tls: Option<PublicTlsSection>,
     /// Settings of the storage engine.
     pub storage: Options,
     /// Pace of the scrubber.

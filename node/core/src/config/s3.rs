@@ -2,8 +2,8 @@
 
 use std::net::SocketAddr;
 
-use dunlin_protocol::Consistency;
 use dunlin_protocol::forms::field;
+use dunlin_protocol::{ClusterSetting, Consistency};
 use serde::{Deserialize, Serialize};
 
 use super::listener::{consistency, optional_boolean, optional_millis};
@@ -79,12 +79,8 @@ impl S3Section {
 
     pub(super) fn check(self, http: Option<&HttpSection>) -> Result<Self, ConfigProblem> {
         super::listener::check_limits!("s3", self.listener(http));
-        let is_label = |label: &str| {
-            let is_allowed = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_');
-            !label.is_empty() && label.chars().all(is_allowed)
-        };
         match &self.domain {
-            Some(domain) if !domain.split('.').all(is_label) => {
+            Some(domain) if !ClusterSetting::is_host_name(domain) => {
                 Err(ConfigProblem::Syntax(format!(
                     "s3.domain is {domain:?}, but must be a host name without scheme, port or \
                  wildcard, such as \"s3.example.com\""

@@ -51,6 +51,8 @@ impl RequestKind {
             | ClientRequest::RepairStatus
             | ClientRequest::Activity
             | ClientRequest::DiskSpace
+            | ClientRequest::Settings
+            | ClientRequest::ChangeSetting(..)
             | ClientRequest::AutoRemove
             | ClientRequest::SetAutoRemove(..)
             | ClientRequest::Pace(_)

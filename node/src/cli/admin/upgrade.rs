@@ -3,8 +3,10 @@
 use std::io::IsTerminal;
 
 use dunlin_client::{Client, Error, MemberVersion, NodeId, UpgradeStatus};
+use dunlin_protocol::Version;
 use serde_json::{Value, json};
 
+use crate::cli::cluster::Files;
 use crate::cli::context::with_client;
 use crate::cli::failure::Failure;
 use crate::cli::syntax::command::Common;
@@ -52,15 +54,19 @@ pub(crate) async fn run(
     output: &mut Output,
 ) -> Result<(), Failure> {
     with_client(common, async |client| match upgrade.task {
-        Task::Status => status(client, output).await,
+        Task::Status => status(common, client, output).await,
         Task::Finish { yes } => finish(common, client, yes, output).await,
     })
     .await
 }
 
-async fn status(client: &Client, output: &mut Output) -> Result<(), Failure> {
+async fn status(common: &Common, client: &Client, output: &mut Output) -> Result<(), Failure> {
     let status = client.upgrade_status().await?;
-    let (version, newest, obstacles) = (status.version, status.newest, status.obstacles());
+    let (version, newest, obstacles) = (
+        status.version,
+        status.newest,
+        obstacles(common, client, &status).await,
+    );
     let line = summary(version, newest, &obstacles);
     if output.is_json() {
         let mut object = done(&line);
@@ -81,6 +87,19 @@ async fn status(client: &Client, output: &mut Output) -> Result<(), Failure> {
     }
     output.table(["NODE", "PROGRAM", "VERSION", "STATE"], &rows(&status))?;
     output.line(line)
+}
+
+async fn obstacles(common: &Common, client: &Client, status: &UpgradeStatus) -> Vec<String> {
+    let mut all = status.obstacles();
+    // All nodes will share one list, which must not send any client to another keyspace.
+    if all.is_empty() && Version(status.version) < Version::SETTINGS {
+        let nodes = status.members.iter().map(|(node, _)| *node).collect();
+        let files = Files::ask(client, nodes, common.timeout).await;
+        all.extend(files.conflicting_databases().map(|lists| {
+format!("redis.databases differs between nodes ({lists}): give all files one list, and restart those nodes")
+}));
+    }
+    all
 }
 
 /// Says how far the upgrade is, and what to do next.
@@ -139,7 +158,7 @@ async fn finish(
         let line = format!("the cluster has version {} already", status.version);
         return output.result(&line, [("version", status.version.into())]);
     }
-    let obstacles = status.obstacles();
+    let obstacles = obstacles(common, client, &status).await;
     if !obstacles.is_empty() {
         let message = format!(
             "the upgrade cannot be finished yet, and nothing was changed\n  {}",

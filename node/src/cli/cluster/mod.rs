@@ -1,11 +1,13 @@
-//! The state of the cluster: `dunlin status` and `dunlin ring`.
+//! The state of the cluster: `dunlin status`, `dunlin ring` and `dunlin cluster`.
 
 mod backups;
+mod differences;
 mod explanations;
 mod lags;
 mod moves;
 pub(crate) mod plan;
 mod ring;
+pub(crate) mod settings;
 mod states;
 
 use std::collections::BTreeMap;
@@ -25,6 +27,7 @@ use crate::cli::access::certificate::warn_of_expiry;
 use crate::cli::syntax::command::Common;
 use crate::cli::terminal::output::{Output, done, human_bytes};
 
+pub(crate) use self::differences::Files;
 pub(crate) use self::lags::{format_lag, ids, names};
 pub(crate) use self::plan::{RawSite, node_id};
 pub(crate) use self::ring::{RawRing, Ring, ring};
@@ -36,8 +39,9 @@ pub(crate) async fn status(common: &Common, output: &mut Output) -> Result<(), F
         let answering: Vec<_> = answering.map(|(node, _)| *node).collect();
         warn_of_expiry(common, client, answering.iter().copied()).await?;
         crate::cli::admin::clock::warn_of_difference(client);
-        let (lags, ages, removal) = tokio::join!(
+        let (files, lags, ages, removal) = tokio::join!(
             biased;
+            Files::ask(client, answering.clone(), common.timeout),
             Lags::ask(client, answering, common.timeout),
             backups::Ages::ask(client, common.timeout),
             client.auto_remove_of(seen.node, common.timeout)
@@ -51,11 +55,12 @@ pub(crate) async fn status(common: &Common, output: &mut Output) -> Result<(), F
             Some((member.node, Expiry::of_der(&certificate).ok()?))
         });
         let ends: BTreeMap<_, _> = ends.collect();
-        let upkeep = (lags, ages, removal.ok());
+        let upkeep = (files, lags, ages, removal.ok());
         Ok((seen, answers, topology, ends, upkeep, client.clone()))
     });
-    let (seen, answers, topology, ends, (lags, ages, removal), client) = asked.await?;
+    let (seen, answers, topology, ends, (files, lags, ages, removal), client) = asked.await?;
     let rights = client.rights();
+    let differences = files.differences(&client.cluster_settings());
     let all = States::new(
         answers
             .iter()
@@ -100,6 +105,7 @@ pub(crate) async fn status(common: &Common, output: &mut Output) -> Result<(), F
         object.insert("availability".to_owned(), json!(availability));
         object.insert("moving_partitions".to_owned(), moves.partitions.into());
         object.insert("obstacles".to_owned(), obstacles.into());
+        object.insert("setting_differences".to_owned(), differences.into());
         object.insert("auto_remove".to_owned(), json!(removal));
         object.extend(failure.iter().flat_map(Failure::to_json));
         output.object(object)?;
@@ -160,6 +166,7 @@ pub(crate) async fn status(common: &Common, output: &mut Output) -> Result<(), F
     ages.print(&topology, output)?;
     moves::print(&moves, output)?;
     obstacles.iter().try_for_each(|line| output.line(line))?;
+    differences.iter().try_for_each(|line| output.line(line))?;
     if let Some(removal) = removal.filter(|it| it.after_millis.is_some()) {
         output.line(removal.text)?;
     }

@@ -343,6 +343,7 @@ impl Node {
                 ..HttpSection::new(address)
             }),
             s3: front_ends.s3_section(self.id),
+            public_tls: None,
             redis: front_ends.redis_section(self.id, dev.redis_split),
             tracing: super::traces::section(dev, Default::default()),
             wan: dev.wan.map(WanSection::from),

@@ -258,6 +258,7 @@ Examples:
     Recover(crate::cli::members::Recover),
     Upgrade(crate::cli::admin::upgrade::Upgrade),
     Clock(crate::cli::admin::clock::Clock),
+    Cluster(crate::cli::cluster::settings::Cluster),
     Keyspace(crate::cli::admin::keyspace::RawKeyspace),
     Backup(crate::cli::backup::RawBackup),
     Restore(crate::cli::backup::RawRestore),
@@ -382,6 +383,7 @@ reachable from other hosts. To run several nodes, make `id` a list and put
   [redis]    listen, tls, open_to_everybody, consistency, databases, cross_key,
              scripts, strict_integers, max_value_bytes, max_connections,
              max_connections_per_address, memory_bytes, stall_timeout_millis
+  [public_tls]  cert, key, min_version, only
   [tracing]  endpoint, sample, follow_callers, show_keys, queue_bytes,
              slow_request_millis, slow_disk_millis
   [wan]      round_trips, loss

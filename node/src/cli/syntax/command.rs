@@ -85,6 +85,7 @@ pub(crate) enum Request {
     Token(crate::cli::access::token::Token),
     Upgrade(crate::cli::admin::upgrade::Upgrade),
     Clock(crate::cli::admin::clock::Clock),
+    Cluster(crate::cli::cluster::settings::Cluster),
     Status,
     Top(crate::cli::admin::top::Top),
     /// Waits for the repair of this keyspace, or of all.
@@ -246,6 +247,7 @@ impl TryFrom<Args> for Command {
             RawTask::Token(raw) => Task::Request(Request::Token(raw.try_into()?)),
             RawTask::Upgrade(task) => Task::Request(Request::Upgrade(task)),
             RawTask::Clock(task) => Task::Request(Request::Clock(task)),
+            RawTask::Cluster(task) => Task::Request(Request::Cluster(task)),
             RawTask::Status => Task::Request(Request::Status),
             RawTask::Top(raw) => {
                 Task::Request(Request::Top(crate::cli::admin::top::Top::new(raw, named)?))

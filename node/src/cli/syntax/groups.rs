@@ -13,7 +13,7 @@ const GROUPS: [(&str, &str); 7] = [
     ("Monitoring", "status top ring verify bench"),
     (
         "Running a cluster",
-        "serve node region repair recover upgrade clock",
+        "serve node cluster region repair recover upgrade clock",
     ),
     ("Keyspaces and access", "keyspace token certificate"),
     ("Other commands", ""),

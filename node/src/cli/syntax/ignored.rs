@@ -122,6 +122,7 @@ fn ignored(typed: &RawCommon, task: &Task) -> Vec<(&'static str, &'static str)> 
             | Request::Recover(_)
             | Request::Upgrade(_)
             | Request::Clock(_)
+            | Request::Cluster(_)
             | Request::Delegate(_),
         ) => note(
             has_keyspace,

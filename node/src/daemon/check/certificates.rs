@@ -11,6 +11,7 @@ use super::{Report, Verdict};
 use crate::Texts;
 use crate::config::{Config, HttpSection, host_of, ip_of};
 use crate::daemon::own;
+use crate::daemon::settings::certificates::Public;
 use crate::transport::tls::{Expiry, TlsError, hosts_of};
 use crate::{ServeError, system_time};
 
@@ -64,6 +65,30 @@ pub(super) fn check(config: &Config, report: &mut Report) {
         let folder = folder.display();
         let message = format!("the node cannot renew its certificate: it may not write {folder}");
         report.warn("renewal", message);
+    }
+}
+
+/// Reads the public certificate, if there is one.
+pub(super) fn check_public(config: &Config, report: &mut Report) {
+    let Some(files) = &config.public_tls else {
+        return;
+    };
+    match Public::read(files).map(|it| (it.warning(), it.expiry())) {
+        Err(error) => report.fail("public_tls", error),
+        Ok((Some(warning), _)) => report.warn("public_tls", warning),
+        Ok((None, end)) => {
+            let message = format!(
+                "{} matches its key, and expires on {end}",
+                files.cert.display()
+            );
+            report.pass("public_tls", message);
+        }
+    }
+    if !config.listeners().iter().any(|(_, it)| it.tls) {
+        report.warn(
+            "public_tls",
+            "no front end uses TLS, so [public_tls] has no effect",
+        );
     }
 }
 

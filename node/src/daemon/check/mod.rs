@@ -135,6 +135,7 @@ pub fn check(configs: &[Config], may_run: bool) -> Vec<Finding> {
         }
     }
     report.node = None;
+    certificates::check_public(first, &mut report);
     if let Some(sandbox) = &sandbox {
         sandbox.check_process(first, &mut report);
     }

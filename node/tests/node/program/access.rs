@@ -51,6 +51,11 @@ impl Node {
     /// Prepares the node, and starts it.
     fn start(home: &Home) -> Self {
         Self::prepare(home);
+        Self::serve(home)
+    }
+
+    /// Starts a node that is prepared.
+    pub(super) fn serve(home: &Home) -> Self {
         let mut process = home
             .program()
             .args(["serve", "--config", "node.toml"])

@@ -2,14 +2,33 @@
 
 use dunlin_protocol::hash::HashEdit;
 use dunlin_protocol::message::{
-    ClientReply, ClientRequest, Notice, PeerRequest, RecoveryStatus, RegionChange, RepairRequest,
-    ReplyBody, Unit,
+    ClientReply, ClientRequest, Notice, PeerRequest, RecoveryStatus, RepairRequest, ReplyBody,
+    SettingChange, RegionChange, Unit,
 };
-use dunlin_protocol::{Command, Epoch, Key, KeyspaceId, Millis, NodeId, PartitionId, RegionOutage};
+use dunlin_protocol::{ClusterSetting, RegionOutage, Right};
+use dunlin_protocol::{Command, Epoch, Key, KeyspaceId, Millis, NodeId, PartitionId};
 
 use super::check;
 
 const GOLDEN: &str = include_str!("../../../../checks/compat/snapshots/wire-4-recovery.txt");
+
+#[test]
+fn the_requests_about_settings_are_what_they_were() {
+    let golden = include_str!("../../../../checks/compat/snapshots/wire-4-settings.txt");
+    let change = SettingChange::new(ClusterSetting::S3Domain, Some("a".into()));
+    let all = [
+        ClientRequest::Settings,
+        ClientRequest::ChangeSetting(change, Epoch(2)),
+    ];
+    let needs = all.each_ref().map(ClientRequest::needs);
+    assert_eq!(needs, [None, Some((KeyspaceId::SYSTEM, Right::Admin))]);
+    check(
+        (golden, "ClientRequest"),
+        &all,
+        ClientRequest::write,
+        ClientRequest::read,
+    );
+}
 
 #[test]
 fn the_messages_about_load_are_what_they_were() {

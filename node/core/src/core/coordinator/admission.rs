@@ -33,7 +33,7 @@ impl Coordinator {
             .and_then(|()| shed(requester, request, cx))
             .inspect_err(|it| self.note_refusal(*requester, operation, it, cx))?;
         let keyspace = keyspace_of(operation.keyspace, cx.placement.topology())?;
-        self.check_item(keyspace, &mut request.operation)?;
+        self.check_item(keyspace, &mut request.operation, cx)?;
         let timeout = self.check_header(keyspace, request, cx)?;
         let operation = &request.operation;
         // What the nodes need themselves has no quota. Only valid requests count.
@@ -90,7 +90,7 @@ impl Coordinator {
         }
         if operation.keyspace.is_chunks() {
             check_chunk(operation, level, replicas, topology.partitioning)?;
-            self.check_chunked_len(keyspace, least_value_len(operation).unwrap_or(0))?;
+            self.check_chunked_len(keyspace, least_value_len(operation).unwrap_or(0), cx)?;
         }
         self.observe(operation.seen, cx)?;
         let brought = operation.op_id;
@@ -173,7 +173,12 @@ impl Coordinator {
     }
 
     /// Checks the number of conditions of a write, and its sizes.
-    fn check_item(&self, keyspace: &Keyspace, operation: &mut Operation) -> Result<(), Outcome> {
+    fn check_item(
+        &self,
+        keyspace: &Keyspace,
+        operation: &mut Operation,
+        cx: &Context<'_>,
+    ) -> Result<(), Outcome> {
         let Action::Write {
             conditions,
             mutation,
@@ -206,7 +211,7 @@ impl Coordinator {
                 attributes,
                 ..
             } => {
-                let len = (manifest.value_len(), self.config.max_chunked_bytes);
+                let len = (manifest.value_len(), self.max_chunked_bytes(cx));
                 check_value(limited, len, attributes, operation.tried)
             }
             Mutation::Edit {
@@ -222,11 +227,22 @@ impl Coordinator {
         }
     }
 
+    fn max_chunked_bytes(&self, cx: &Context<'_>) -> u64 {
+        let extension = cx.placement.extension();
+        let shared = extension.and_then(|it| it.settings.max_value_bytes());
+        shared.unwrap_or(self.config.max_chunked_bytes)
+    }
+
     /// Checks the length that a value in chunks has at least.
-    fn check_chunked_len(&self, keyspace: &Keyspace, len: u64) -> Result<(), Outcome> {
+    fn check_chunked_len(
+        &self,
+        keyspace: &Keyspace,
+        len: u64,
+        cx: &Context<'_>,
+    ) -> Result<(), Outcome> {
         let most = match keyspace.max_value_len {
-            0 => self.config.max_chunked_bytes,
-            own => self.config.max_chunked_bytes.min(own),
+            0 => self.max_chunked_bytes(cx),
+            own => self.max_chunked_bytes(cx).min(own),
         };
         if len <= most {
             return Ok(());

@@ -41,6 +41,7 @@ impl Node {
             | ClientRequest::Feed(_)
             | ClientRequest::Follow(..)
             | ClientRequest::ChangeRegion(..)
+            | ClientRequest::ChangeSetting(..)
             | ClientRequest::EditKeyspace(..)
             | ClientRequest::SetAutoRemove(..)
             | ClientRequest::ConfigureKeyspace(..)
@@ -209,6 +210,13 @@ impl Node {
                 };
                 self.reply_client(now, to, ReplyBody::Outcome(outcome), out);
             }
+            ClientRequest::Settings => {
+                let own = ReplyBody::Settings(self.own_settings().clone().into());
+                self.reply_client(now, to, self.visible_to(rights, own), out);
+            }
+            ClientRequest::ChangeSetting(change, epoch) => self.with_jobs(now, out, |jobs, cx| {
+                jobs.topology.want_setting(change, waiter(Some(epoch)), cx)
+            }),
             ClientRequest::AutoRemove => {
                 let status = ReplyBody::AutoRemove(self.auto_remove_status(now).into());
                 self.reply_client(now, to, self.visible_to(rights, status), out);

@@ -6,7 +6,7 @@ use std::time::Duration;
 use dunlin_membership::name_keyspaces;
 use dunlin_protocol::availability::Report;
 use dunlin_protocol::message::{
-    ClientRequest, Health, NodeSummary, Notice, PeerRequest, RepairRequest, ReplyBody,
+    ClientRequest, Health, NodeSettings, NodeSummary, Notice, PeerRequest, RepairRequest, ReplyBody,
 };
 use dunlin_protocol::{Canary, KeyspaceId, Moving, NodeList, Now, Replicas, Status, Tick, Version};
 
@@ -49,6 +49,11 @@ impl Backlog {
 }
 
 impl Node {
+    /// What the node tells clients of its files, which its process reads.
+    pub(crate) fn own_settings(&mut self) -> &mut NodeSettings {
+        &mut self.machines.jobs.topology.own_settings
+    }
+
     /// Builds the reply to a client that asks for the node's status. The sizes may be a second old.
     pub fn status(&self, now: Now) -> ReplyBody {
         let topology = self.gossip.placement().topology();

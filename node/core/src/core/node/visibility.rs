@@ -40,6 +40,7 @@ impl Node {
                 let names = topology.live_keyspaces().map(|it| it.name.as_str());
                 status.text = rights.redact(std::mem::take(&mut status.text), names);
             }
+            ReplyBody::Settings(own) => own.file = Default::default(),
             ReplyBody::Activity(activity) => hide(&mut activity.repair),
             ReplyBody::Repair(repair) => hide(repair),
             _ => {}

@@ -15,6 +15,7 @@ mod planning;
 mod recovery;
 mod renames;
 mod rounds;
+mod settings;
 mod soundness;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -23,7 +24,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use dunlin_membership::{Chore, TopologyError, decode_extended};
-use dunlin_protocol::message::RegionChange;
+use dunlin_protocol::message::{NodeSettings, RegionChange, SettingChange};
 use dunlin_protocol::{
     Action, Attributes, Change, Condition, Content, Epoch, Extended, Key, KeyspaceId, Mark, Moving,
     Mutation, NodeId, OpId, Outcome, Status, Tick, Topology, Version,
@@ -60,6 +61,7 @@ struct Wanted {
 enum Task {
     Change(Change, ExtendedSettings),
     Rename(KeyspaceId, String),
+    Setting(SettingChange),
     LeaveRegion(KeyspaceId, String),
     Region(RegionChange),
     Chore(Chore),
@@ -97,6 +99,8 @@ pub(crate) struct Reconfigurer {
     soundness: Soundness,
     pub(crate) outage: Outage,
     pub(crate) strangers: Strangers,
+    /// What this node's files say, as opposed to the topology.
+    pub(crate) own_settings: NodeSettings,
     /// This node's damaged replicas whose loss an operator has just accepted.
     pub(crate) accepted: BTreeSet<Moving>,
     /// Its copying replicas whose sources an operator has just given up.

@@ -7,7 +7,7 @@ use dunlin_membership::{Losses, change_region, leave_region, next_topology_with}
 use dunlin_protocol::message::RegionChange;
 use dunlin_protocol::{Change, Extended, Millis, NodeId, Outcome, Status, Topology};
 
-use super::{Task, Waiter, Wanted, auto_remove, extending, lost, renames};
+use super::{Task, Waiter, Wanted, auto_remove, extending, lost, renames, settings};
 use crate::core::context::Context;
 
 pub(super) struct Plan {
@@ -49,6 +49,7 @@ impl Plan {
                     .and_then(|next| extending::configure(whole, extend(next), change, extended))
             }
             Task::Rename(keyspace, name) => extending::rename(whole, *keyspace, name),
+            Task::Setting(change) => Ok(settings::apply(whole, change)?),
             Task::LeaveRegion(keyspace, region) => {
                 leave_region(present, *keyspace, region).map(extend)
             }

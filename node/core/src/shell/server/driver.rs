@@ -56,6 +56,8 @@ pub(super) struct Driver {
     pub(super) held_pledge: Cell<Option<Bytes>>,
     /// Notified at the start, and whenever the node has adopted a topology.
     pub(super) adopted: Rc<Notify>,
+    /// The same, for the task that applies the cluster's settings.
+    pub(super) reconfigured: Rc<Notify>,
     pub(super) writer: LogWriter,
     pub(super) readers: Readers,
     pub(super) worker: Worker,
@@ -383,6 +385,7 @@ impl Outbox for &Driver {
         self.transport.set_regions(members);
         self.transport.want_peers(&wanted);
         self.adopted.notify_one();
+        self.reconfigured.notify_one();
     }
 
     fn require(&mut self, version: Version) {

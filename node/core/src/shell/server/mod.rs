@@ -32,7 +32,9 @@ use std::rc::{Rc, Weak};
 use std::sync::Arc;
 use std::time::Duration;
 
-use dunlin_protocol::message::{ClientRequest, Origin, RepairStatus, ReplyBody, Unit};
+use dunlin_protocol::message::{
+    ClientRequest, NodeSettings, Origin, RepairStatus, ReplyBody, Unit,
+};
 use dunlin_protocol::phrase::{LEFT_CLUSTER, REMOVED};
 use dunlin_protocol::{
     Change, ClusterId, DataId, KeyspaceId, NodeId, Now, PartitionId, Rights, Status, Tick,
@@ -145,6 +147,7 @@ impl Server {
             pledge_at: Cell::new(pledge_at),
             held_pledge: Cell::new(None),
             adopted: Rc::default(),
+            reconfigured: Rc::default(),
             writer,
             readers,
             worker,
@@ -346,6 +349,19 @@ impl Probe {
     pub async fn adopted(&self) {
         let adopted = self.driver.upgrade().map(|it| it.adopted.clone());
         adopted.unwrap_or_default().notified().await;
+    }
+
+    /// Like [`adopted`](Self::adopted), for the task that applies the cluster's settings.
+    pub async fn reconfigured(&self) {
+        let notify = self.driver.upgrade().map(|it| it.reconfigured.clone());
+        notify.unwrap_or_default().notified().await;
+    }
+
+    /// Edits what the node tells clients of its files.
+    pub fn describe(&self, edit: impl FnOnce(&mut NodeSettings)) {
+        if let Some(driver) = self.driver.upgrade() {
+            edit(driver.node.borrow_mut().own_settings());
+        }
     }
 
     /// The cluster's version in that topology. Returns `None` if the node does not know it yet.

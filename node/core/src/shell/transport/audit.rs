@@ -291,6 +291,13 @@ fn of_request(request: &ClientRequest, name: &dyn Fn(KeyspaceId) -> String) -> O
             Entry::new("invitation.use", "", "")
         }
         ClientRequest::Join(joining) => Entry::new("invitation.use", &joining.address, ""),
+        ClientRequest::ChangeSetting(change, _) => match &change.value {
+            Some(value) => {
+                let detail = format!("force={} value={value}", change.is_forced);
+                Entry::new("cluster.set", change.setting.name(), detail)
+            }
+            None => Entry::new("cluster.unset", change.setting.name(), ""),
+        },
         ClientRequest::SetAutoRemove(millis, _) => {
             Entry::new("auto-remove.set", "", format!("after_millis={millis}"))
         }

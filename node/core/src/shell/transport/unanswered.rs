@@ -131,6 +131,7 @@ pub(super) fn is_dispensable(reply: &ClientReply) -> bool {
         | ReplyBody::Topology(_)
         | ReplyBody::Hot(_)
         | ReplyBody::Recovery(_)
+        | ReplyBody::Settings(_)
         | ReplyBody::Status { .. } => true,
         ReplyBody::Admission(_)
         | ReplyBody::Versions(_)

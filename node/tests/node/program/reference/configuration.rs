@@ -27,7 +27,7 @@ key = "node-1-key.pem"
 "#;
 
 /// The optional sections that have a required setting.
-const LISTENERS: &str = "[http]\nlisten = '0.0.0.0:7480'\n[s3]\nlisten = '0.0.0.0:7615'\n[redis]\nlisten = '0.0.0.0:6379'";
+const LISTENERS: &str = "[http]\nlisten = '0.0.0.0:7480'\n[s3]\nlisten = '0.0.0.0:7615'\n[redis]\nlisten = '0.0.0.0:6379'\n[public_tls]\ncert = 'a'\nkey = 'b'";
 
 /// Settings whose default is a rule, and no value that could be typed.
 const DERIVED: &[&str] = &[
@@ -36,6 +36,7 @@ const DERIVED: &[&str] = &[
     "redis.max_value_bytes",
     "s3.consistency",
     "s3.domain",
+    "public_tls.min_version",
     "listen",
     "cluster.founders.host",
     "storage.cache_bytes",
@@ -230,6 +231,7 @@ fn the_page_has_every_setting_with_its_real_default() {
     let mut page = Page::new("Configuration");
     page.text(
         "A node reads [its configuration](#a-node) once, when `dunlin serve --config FILE` starts.
+        [Cluster settings](docs/operations.md#changing-settings) override it.
         Clients read [a context file](#a-client). Both are TOML, and unknown settings are
         errors. A plain number has the unit in the setting's name. Sizes, times and rates
         may also be text with a unit, such as `\"64MiB\"` or `\"1.5s\"` ([Input](docs/input.md)).
@@ -258,7 +260,14 @@ fn the_page_has_every_setting_with_its_real_default() {
 fn the_help_of_serve_names_every_optional_setting() {
     let help = Home::new().dunlin("serve --help").expect(0);
     for section in [
-        "storage", "network", "values", "http", "s3", "redis", "tracing",
+        "storage",
+        "network",
+        "values",
+        "http",
+        "s3",
+        "redis",
+        "tracing",
+        "public_tls",
     ] {
         let (_, listed) = help
             .text()
