@@ -133,7 +133,8 @@ def check_probes(http: httpx.Client) -> None:
 def test_lost_regions_are_told_with_their_consequences(page: Page) -> None:
     with Cluster(auth=True, regions=["eu", "us", "ap"]) as cluster:
         cluster.create_keyspace("ledger", "--replicas", "ap=1,eu=1", "--serial", "eu")
-        cluster.create_keyspace("carts", "--serial", "off")
+        levels = ["--read-level", "local-quorum", "--write-level", "local-quorum"]
+        cluster.create_keyspace("carts", "--serial", "off", *levels)
         token = cluster.create_token("operator", write="*")
         eu, us, ap = cluster.nodes
         with httpx.Client(base_url=ap.url, headers={"Authorization": f"Bearer {token}"}) as http:
@@ -157,6 +158,7 @@ def test_lost_regions_are_told_with_their_consequences(page: Page) -> None:
         expect(page.get_by_text("nodes 1 and 2 are not rebuilt")).to_be_visible()
         visit(page, "Keyspaces")
         expect(page.get_by_role("region", name="default")).to_contain_text("no quorum")
+        expect(page.get_by_role("region", name="carts")).to_contain_text("default levels still")
         page.get_by_role("link", name="default").click()
         page.get_by_role("link", name="Read at one").click()
         page.get_by_role("region", name="List").get_by_text("a", exact=True).click()

@@ -46,6 +46,7 @@ import { fromJson, toLatin1, toUrl } from "./bytes.js";
  * @property {number} disk_bytes
  * @property {number} [disk_free_bytes]
  * @property {number} [disk_size_bytes]
+ * @property {Record<string, number>} [certificate_seconds_left]
  * @property {Record<string, number>} round_trip_micros
  */
 
@@ -68,6 +69,7 @@ import { fromJson, toLatin1, toUrl } from "./bytes.js";
  * @typedef {object} Consequence
  * @property {string} impact
  * @property {string[]} keyspaces
+ * @property {string[]} [serving]
  * @property {{ level: string }[]} reads
  * @property {string} text
  */

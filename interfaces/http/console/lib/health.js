@@ -33,6 +33,15 @@ const IMPACTS = {
   too_few_nodes: ["warn", "too few nodes"],
 };
 
+/** A certificate is a finding from this many seconds before it expires, as in the node's log. */
+const EXPIRY_WARNING = 30 * 86_400;
+
+const CERTIFICATES = [
+  ["ca", "The CA certificate", "Replace the CA."],
+  ["node", "The certificate", "Replace it, or enable renewal with `dunlin certificate delegate`."],
+  ["public", "The public certificate", "Replace the files of `[public_tls]`."],
+];
+
 /** @type {Tone[]} */
 const WORST_FIRST = ["bad", "warn", "info", "good"];
 
@@ -54,11 +63,39 @@ export function worstFirst(a, b) {
 export function consequences(cluster, keyspace) {
   const all = cluster?.availability?.consequences ?? [];
   const own = all.filter((it) => keyspace === undefined || it.keyspaces.includes(keyspace));
-  return own.map((it) => {
-    const [usual, word] = IMPACTS[it.impact] ?? ["warn", it.impact];
-    // Whoever runs a single node knows that it has no redundancy.
-    const tone = it.impact === "too_few_nodes" && cluster?.nodes.length === 1 ? "info" : usual;
-    return { ...it, tone, word, text: `${it.text}.` };
+  return own
+    .map((it) => {
+      const [usual, word] = IMPACTS[it.impact] ?? ["warn", it.impact];
+      // Whoever runs a single node knows that it has no redundancy.
+      const tone = it.impact === "too_few_nodes" && cluster?.nodes.length === 1 ? "info" : usual;
+      const finding = { ...it, tone, word, text: `${it.text}.` };
+      const names = keyspace === undefined ? it.keyspaces : [keyspace];
+      if (tone === "bad" && names.length && names.every((name) => it.serving?.includes(name))) {
+        finding.tone = "warn";
+        finding.word = "degraded";
+        finding.text = `The default levels still work. ${finding.text}`;
+      }
+      return finding;
+    })
+    .sort(worstFirst);
+}
+
+/**
+ * Returns a finding for each kind of certificate that expires soon on any node.
+ * @param {Cluster} cluster
+ * @returns {Finding[]}
+ */
+export function certificates(cluster) {
+  return CERTIFICATES.flatMap(([kind, name, advice]) => {
+    /** @param {Member} member */
+    const left = (member) => member.status?.certificate_seconds_left?.[kind] ?? Infinity;
+    const least = Math.min(...cluster.nodes.map(left));
+    if (least > EXPIRY_WARNING) return [];
+    const due = cluster.nodes.filter((it) => left(it) <= (least > 0 ? EXPIRY_WARNING : 0));
+    const first = due.some((it) => left(it) > least + 86_400) ? "soon, the first " : "";
+    const when = least > 0 ? `expires ${first}in ${millis(least * 1e3)}` : "has expired";
+    const text = `${name} of ${nodeList(due.map((it) => it.node))} ${when}. ${advice}`;
+    return { tone: least > 0 ? "warn" : "bad", word: "certificate", text };
   });
 }
 

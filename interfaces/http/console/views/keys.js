@@ -55,8 +55,8 @@ function breadcrumbs(place) {
  */
 function outage(session, place) {
   const [worst] = consequences(session.cluster.data, place.keyspace);
-  if (worst?.tone !== "bad") return undefined;
-  const shown = message("bad", worst.text);
+  if (worst?.tone !== "bad" && !(worst?.word === "degraded" && place.level)) return undefined;
+  const shown = message(worst.tone, worst.text);
   if (worst.impact === "no_quorum" && worst.reads.length && place.level !== "one") {
     const href = link("keys", { ...place, level: "one" });
     shown.append(" ", h("a", { href }, "Read at one"), ", which may miss recent writes.");

@@ -14,6 +14,7 @@ import {
 } from "../lib/format.js";
 import {
   autoRemove,
+  certificates,
   consequences,
   disk,
   failures,
@@ -105,7 +106,9 @@ function verdict(session, cluster) {
   if (troubled) title = `${counted(troubled, "node")} need${troubled === 1 ? "s" : ""} attention`;
   const errors = failures(session.history.recent);
   if (!troubled && errors.length) title += ", but requests fail";
-  let tone = troubled || errors.length ? "warn" : "good";
+  const expiring = certificates(cluster);
+  if (!troubled && !errors.length && expiring.length) title += ", but a certificate needs renewal";
+  let tone = troubled || errors.length || expiring.length ? "warn" : "good";
   const effects = consequences(cluster);
   const [first] = effects;
   // A lack of nodes can last for months, and must not hide new trouble.
@@ -118,7 +121,7 @@ function verdict(session, cluster) {
     const more = h("a", { href: link("nodes") }, `${items.length - MAX_FINDINGS + 1} more`);
     items.splice(MAX_FINDINGS - 1, items.length, h("li", {}, more));
   }
-  items.push(...autoRemove(cluster).map(item));
+  items.push(...[...expiring, ...autoRemove(cluster)].map(item));
   const identity = `Cluster ${cluster.cluster.slice(0, 8)}, epoch ${cluster.epoch}`;
   return [
     h(

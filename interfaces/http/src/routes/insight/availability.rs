@@ -1,6 +1,10 @@
 //! The part of `/v1/nodes` that says what the state of the nodes means for requests.
 
-use dunlin_protocol::availability;
+use std::collections::BTreeMap;
+
+use dunlin_client::{Client, Topology};
+use dunlin_protocol::Rights;
+use dunlin_protocol::availability::{self, Access, Coverage, Reports};
 use serde::Serialize;
 use utoipa::ToSchema;
 
@@ -21,6 +25,8 @@ struct Consequence {
     impact: &'static str,
     /// The keyspaces that are affected.
     keyspaces: Vec<String>,
+    /// Those of them whose default levels still work for all keys, in at least one region.
+    serving: Vec<String>,
     /// The region that is unreachable. Otherwise `null`.
     region: Option<String>,
     /// The levels at which all keys of these keyspaces can still be read.
@@ -40,14 +46,21 @@ struct WorkingLevel {
     regions: Vec<String>,
 }
 
-impl From<availability::Availability> for Availability {
-    fn from(found: availability::Availability) -> Self {
+impl Availability {
+    pub(super) fn new(
+        topology: &Topology,
+        reports: &Reports,
+        rights: &Rights,
+        client: &Client,
+    ) -> Self {
+        let found = availability::Availability::of(topology, reports, rights);
         let level = |it: availability::WorkingLevel| WorkingLevel {
             level: it.level,
             regions: it.regions,
         };
         let consequence = |it: availability::Consequence| Consequence {
             impact: it.impact.word(),
+            serving: serving(&it.keyspaces, topology, reports, client),
             keyspaces: it.keyspaces,
             region: it.region,
             reads: it.reads.into_iter().map(level).collect(),
@@ -59,4 +72,28 @@ impl From<availability::Availability> for Availability {
             consequences: found.consequences.into_iter().map(consequence).collect(),
         }
     }
+}
+
+/// Returns those of the keyspaces whose default levels work. They all have the same replicas.
+fn serving(
+    names: &[String],
+    topology: &Topology,
+    reports: &Reports,
+    client: &Client,
+) -> Vec<String> {
+    let (mut coverage, mut known) = (None, BTreeMap::new());
+    let keyspaces = names.iter().filter_map(|it| topology.keyspace_named(it));
+    let serving = keyspaces.filter(|keyspace| {
+        let coverage = coverage.get_or_insert_with(|| Coverage::of(topology, keyspace, reports));
+        let levels = client.default_levels(keyspace.id);
+        let (read, write) = (levels.read_in(keyspace), levels.write_in(keyspace));
+        let works_in = |region| {
+            coverage.unserved(read, Access::Read, Some(region)) == 0
+                && coverage.unserved(write, Access::Write, Some(region)) == 0
+        };
+        *known
+            .entry([read, write].map(|it| it.to_string()))
+            .or_insert_with(|| topology.regions().into_iter().any(works_in))
+    });
+    serving.map(|it| it.name.clone()).collect()
 }

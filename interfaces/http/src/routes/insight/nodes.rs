@@ -8,12 +8,13 @@ use axum::extract::{RawQuery, State};
 use axum::response::Response;
 use dunlin_client::boxed;
 use dunlin_client::{
-    Activity, Client, ClusterStatus, DiskSpace, Error, Member, Moves, NodeId, NodeSummary,
-    RequestActivity, Timings, Topology,
+    Activity, Client, ClusterStatus, DiskSpace, Error, Member, Moves, NodeId, NodeSettings,
+    NodeSummary, RequestActivity, Timings, Topology,
 };
 use dunlin_front::{Deadline, report};
-use dunlin_protocol::availability::{self, Reports};
+use dunlin_protocol::availability::Reports;
 use dunlin_protocol::{Right, Rights};
+use rustls::pki_types::UnixTime;
 use serde::Serialize;
 use tokio::task::JoinSet;
 use utoipa::ToSchema;
@@ -92,6 +93,9 @@ struct NodeStatus {
     /// Size of that disk. Missing with `disk_free_bytes`.
     #[serde(skip_serializing_if = "Option::is_none")]
     disk_size_bytes: Option<u64>,
+    /// Seconds until its certificates expire, negative afterwards: `node`, `ca`, and `public` if it
+    /// has one. Empty with an older release.
+    certificate_seconds_left: BTreeMap<String, i64>,
     /// Its round trip to each node that it reaches, by id, as far as it is known.
     round_trip_micros: BTreeMap<String, u32>,
 }
@@ -147,8 +151,11 @@ struct DurationCounts {
     sum_micros: u64,
 }
 
+/// What a member says of its disk and its files.
+type Machine = (Option<DiskSpace>, NodeSettings);
+
 /// What a member has answered.
-type Answer = Result<(ClusterStatus, Option<DiskSpace>, Result<Activity, Error>), Error>;
+type Answer = Result<(ClusterStatus, Machine, Result<Activity, Error>), Error>;
 
 /// Shows the state and counters of every node
 ///
@@ -192,7 +199,7 @@ pub(crate) async fn nodes(
     let moves = Moves::of(&topology);
     let describe = |member: &Member| {
         let (status, activity) = match answers.remove(&member.id) {
-            Some(Ok((status, disk, activity))) => (Some((status, disk)), Some(activity)),
+            Some(Ok((status, own, activity))) => (Some((status, own)), Some(activity)),
             Some(Err(error)) => (None, Some(Err(error))),
             None => (None, None),
         };
@@ -207,7 +214,7 @@ pub(crate) async fn nodes(
             joining: moves.newcomers.contains(&member.id),
             leaving: member.is_leaving,
             to_copy: moves.to_copy(member.id),
-            status: status.map(|(it, disk)| NodeStatus::new(it, disk, &topology, &rights)),
+            status: status.map(|(it, own)| NodeStatus::new(it, own, &topology, &rights)),
             activity: activity.map(|it| NodeActivity::new(it, &topology, &rights)),
             error: error.map(Problem::from),
         }
@@ -217,28 +224,35 @@ pub(crate) async fn nodes(
         epoch: topology.epoch.0,
         node: seen.node.0,
         nodes: topology.members.iter().map(describe).collect(),
-        availability: availability::Availability::of(&topology, &reports, &rights).into(),
+        availability: Availability::new(&topology, &reports, &rights, &client),
         auto_remove: removal.map(|it| AutoRemove::new(it, &topology, &rights)),
     }))
 }
 
 async fn ask(client: Client, node: NodeId, timeout: Duration) -> (NodeId, Answer) {
-    let (status, disk, activity) = tokio::join!(
+    let (status, disk, own, activity) = tokio::join!(
         biased;
         client.status_of(node, timeout),
         client.disk_space_of(node, timeout),
+        client.settings_of(node, timeout),
         client.activity_of(node, timeout)
     );
     (
         node,
-        status.map(|status| (status, disk.ok().flatten(), activity)),
+        status.map(|status| {
+            (
+                status,
+                (disk.ok().flatten(), own.unwrap_or_default()),
+                activity,
+            )
+        }),
     )
 }
 
 impl NodeStatus {
     fn new(
         status: ClusterStatus,
-        disk: Option<DiskSpace>,
+        (disk, own): Machine,
         topology: &Topology,
         rights: &Rights,
     ) -> Self {
@@ -246,6 +260,12 @@ impl NodeStatus {
         let is_known = |it: &&NodeSummary| it.alive && it.round_trip_micros > 0;
         let known = status.members.iter().filter(is_known);
         let known = known.map(|it| (it.node.to_string(), it.round_trip_micros));
+        // TLS goes by the machine's clock, not by the cluster's time.
+        let now = UnixTime::now().as_secs().cast_signed();
+        let left = own
+            .certificates
+            .into_iter()
+            .map(|(kind, end)| (kind, (end.0 / 1_000).cast_signed() - now));
         Self {
             health: status.health.word(),
             reason: rights.redact(status.reason, names),
@@ -253,6 +273,7 @@ impl NodeStatus {
             disk_bytes: status.disk_bytes,
             disk_free_bytes: disk.map(|it| it.free_bytes),
             disk_size_bytes: disk.map(|it| it.size_bytes),
+            certificate_seconds_left: left.collect(),
             round_trip_micros: known.collect(),
         }
     }
