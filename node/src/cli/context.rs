@@ -4,6 +4,8 @@ use std::path::{Path, PathBuf};
 use std::pin::Pin;
 
 use dunlin_client::{Client, Context, ContextError, Options};
+use dunlin_node::transport::tls::fitting_key;
+use dunlin_protocol::Topology;
 
 use super::failure::Failure;
 use crate::cli::syntax::command::Common;
@@ -12,18 +14,66 @@ use crate::cli::syntax::command::Common;
 /// again for each of its callers.
 pub(crate) type Running<'a, T = ()> = Pin<Box<dyn Future<Output = Result<T, Failure>> + 'a>>;
 
-/// Returns the context file to use: `named`, or else that of the running dev cluster.
+/// The folder of the service's configuration.
+pub(crate) const CONFIG_FOLDER: &str = "/etc/dunlin";
+/// Name of the context file beside a node's configuration.
+pub(crate) const CONTEXT: &str = "context.toml";
+/// Name of the file that says which command has set up the host. Only that command may resume.
+pub(crate) const RECEIPT: &str = "created-by";
+
+/// Returns the context file of this host's service. It has admin rights, so client libraries never
+/// look for it.
+pub(crate) fn of_service() -> PathBuf {
+    Path::new(CONFIG_FOLDER).join(CONTEXT)
+}
+
+/// Returns the context file to use: `named`, the running dev cluster's, or for root the service's.
 pub(crate) fn find(named: Option<&Path>) -> Result<PathBuf, Failure> {
-    match named {
-        Some(named) => Ok(named.to_owned()),
-        None => Ok(Context::find()?),
+    match named.map_or_else(Context::find, |it| Ok(it.to_owned())) {
+        // A command for a dev cluster that was killed must not reach the service instead.
+        Err(error @ ContextError::Unknown) if of_service().exists() => {
+            if rustix::process::geteuid().is_root() {
+                return Ok(of_service());
+            }
+            Err(Failure::from(error).advice("For this host's cluster, run the command with sudo"))
+        }
+        found => Ok(found?),
     }
+}
+
+/// Updates the service's context if it lacks a member, so that it outlives the hosts that it lists.
+fn note_members(topology: &Topology) -> Option<()> {
+    let mut context: Context = toml::from_str(&std::fs::read_to_string(of_service()).ok()?).ok()?;
+    let members = topology.staying().map(|it| it.address.clone());
+    if members.clone().all(|it| context.nodes.contains(&it)) {
+        return Some(());
+    }
+    // The own node stays first. Hosts that have left, or are only invited, are dialed last.
+    let mut seen = std::collections::BTreeSet::new();
+    let all = context
+        .nodes
+        .first()
+        .cloned()
+        .into_iter()
+        .chain(members)
+        .chain(context.nodes);
+    context.nodes = all.filter(|it| seen.insert(it.clone())).collect();
+    let text = toml::to_string(&context).ok()?;
+    dunlin_durable::write(&of_service(), text, dunlin_durable::Kind::Own(0o600)).ok()
 }
 
 /// Connects to the cluster that the common options name.
 pub(crate) async fn connect(common: &Common) -> Result<Client, Failure> {
-    let context = Context::load(find(common.context.as_deref())?)?;
+    let file = find(common.context.as_deref())?;
+    let mut context = Context::load(&file)?;
+    // A node's file has two keys during a renewal.
+    context.key = fitting_key(&context.cert, &context.key);
     let client = Client::connect(options(common, context)).await?;
+    // A context that an operator has written stays as it is.
+    if file == of_service() && file.with_file_name(RECEIPT).exists() {
+        // The command works without the update, as it must on a full disk.
+        let _ = note_members(&client.topology());
+    }
     if common.at.is_some() {
         client.prefer_contacted_node();
     }

@@ -131,6 +131,7 @@ fn send<'a>(common: &'a Common, request: Request, output: &'a mut Output) -> Run
         Request::Compare(keyspace) => Box::pin(replicas::compare(common, keyspace, output)),
         Request::Ring(ring) => Box::pin(cluster::ring(common, ring, output)),
         Request::Node(node) => Box::pin(members::run(common, node, output)),
+        Request::Setup(task) => task.run(common, output),
         Request::Region(task) => Box::pin(region::run(common, task, output)),
         Request::Delegate(delegate) => {
             Box::pin(async move { certificate::delegate(common, &delegate, output).await })

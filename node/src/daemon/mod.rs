@@ -32,6 +32,8 @@ use tokio::task::JoinSet;
 use crate::config::{Config, check_public_address};
 use nodes::Nodes;
 
+#[doc(hidden)]
+pub use check::service_config;
 pub use check::{Finding, Verdict, check};
 pub use error::{DaemonError, with_causes};
 #[doc(hidden)]

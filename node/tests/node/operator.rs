@@ -149,11 +149,11 @@ fn a_certificate_is_renewed_while_the_node_runs() {
     dev.stop();
 }
 
-/// Runs the commands of the section on three hosts in docs/deployment.md. Each host is a loopback
-/// address.
+/// Runs the commands of the section on three hosts in docs/reference/manual-setup.md. Each host is
+/// a loopback address.
 #[test]
 fn the_three_hosts_of_the_documentation() {
-    let page = include_str!("../../../docs/deployment.md");
+    let page = include_str!("../../../docs/reference/manual-setup.md");
     let (_, section) = page.split_once("## Three hosts").expect("there");
     let block = |after: &str| {
         let (_, rest) = section.split_once(after).expect("there");

@@ -184,21 +184,7 @@ impl TryFrom<RawCertificate> for Certificate {
                         days,
                     },
             } => {
-                // The name becomes a file name.
-                if name.is_empty()
-                    || name.len() > 64
-                    || !name.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'-')
-                {
-                    return Err(Failure::usage(
-                        "NAME must have 1 to 64 letters, digits and hyphens",
-                    ));
-                }
-                let named = Rights::try_from(rights)?;
-                let rights = if named.are_none() {
-                    Rights::all()
-                } else {
-                    named
-                };
+                let rights = client_rights(&name, rights)?;
                 let subject = Subject::Client {
                     name,
                     rights,
@@ -210,13 +196,37 @@ impl TryFrom<RawCertificate> for Certificate {
                 return Err(Failure::usage("`delegate` needs a running cluster"));
             }
         };
-        if !(1..=MOST_DAYS).contains(&days) {
-            return Err(Failure::usage(format!(
-                "--days must be between 1 and {MOST_DAYS}"
-            )));
-        }
+        check_days(days)?;
         Ok(Self { subject, days, out })
     }
+}
+
+/// Checks a client's name, and returns its rights: all, if none are named.
+pub(super) fn client_rights(name: &str, rights: RawRights) -> Result<Rights, Failure> {
+    // The name becomes a file name.
+    if name.is_empty()
+        || name.len() > 64
+        || !name.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'-')
+    {
+        return Err(Failure::usage(
+            "NAME must have 1 to 64 letters, digits and hyphens",
+        ));
+    }
+    let named = Rights::try_from(rights)?;
+    Ok(if named.are_none() {
+        Rights::all()
+    } else {
+        named
+    })
+}
+
+pub(super) fn check_days(days: u32) -> Result<(), Failure> {
+    if !(1..=MOST_DAYS).contains(&days) {
+        return Err(Failure::usage(format!(
+            "--days must be between 1 and {MOST_DAYS}"
+        )));
+    }
+    Ok(())
 }
 
 pub(crate) fn run(command: &Certificate, output: &mut Output) -> Result<(), Failure> {

@@ -3,6 +3,7 @@
 //! | File | Content |
 //! |---|---|
 //! | `node.toml` | the configuration |
+//! | `context.toml` | a context with the node's certificate |
 //! | `ca.pem`, `cert.pem`, `key.pem` | the certificates |
 //! | `data/` | a data directory that knows its cluster, and holds nothing yet |
 //!
@@ -27,6 +28,7 @@ use dunlin_storage::{Disk, FileDisk};
 
 use super::join::New;
 use crate::cli::access::certificate::write_new;
+use crate::cli::access::context::write_for_node;
 use crate::cli::context::find;
 use crate::cli::failure::Failure;
 use crate::cli::syntax::command::Common;
@@ -113,7 +115,7 @@ impl Folder {
         if !is_free(&expected, &key_file) {
             let folder = expected.display();
             let message = format!(
-                "{folder} is not empty, it has files of a node or certificates: pass another folder as --out"
+                "{folder} is not empty, it has files of a node or certificates: pass another folder as --out, or move them away, including any {KEY_FILE_START}* of an earlier invitation"
             );
             return Err(Failure::local(message));
         }
@@ -152,6 +154,11 @@ impl Folder {
         &self.keys
     }
 
+    /// Fails if the new nodes would lack a file that their settings name.
+    pub(super) fn check_inherited_files(&self, entered: &Enrolled) -> Result<(), Failure> {
+        check_inherited_files(&entered.settings, &self.out.of(entered.nodes[0].0))
+    }
+
     /// Fills the folder for nodes that have joined. Returns where it is.
     pub(super) fn finish(self, entered: Enrolled) -> Result<PathBuf, Failure> {
         let (node, mut folder) = (entered.nodes[0].0, &self.begun);
@@ -171,6 +178,11 @@ impl Folder {
         }
         let config = settings(&entered).map_err(again)?;
         let text = toml::to_string(&config).map_err(|e| Failure::local(e.to_string()))?;
+        let others = entered.topology.staying().filter(|it| it.id != node);
+        let all = [&entered.address]
+            .into_iter()
+            .chain(others.map(|it| &it.address));
+        write_for_node(folder, config.clone(), all.cloned().collect()).map_err(again)?;
         let checked = config
             .check(folder)
             .map_err(|e| again(Failure::new(Status::InvalidConfig, e.to_string())))?;
@@ -192,6 +204,24 @@ impl Folder {
         dunlin_durable::remove(&key_file)
             .map_err(|e| cannot("remove", &key_file, &e).advice(advice))?;
         Ok(out)
+    }
+}
+
+/// Fails if a configuration in `folder` names missing files that the cluster does not provide.
+pub(super) fn check_inherited_files(settings: &str, folder: &Path) -> Result<(), Failure> {
+    let settings: toml::Table = toml::from_str(settings).unwrap_or_default();
+    let missing = ["cert", "key"].into_iter().filter_map(|name| {
+        let file = folder.join(settings.get("public_tls")?.get(name)?.as_str()?);
+        (!file.exists()).then(|| format!("{} (public_tls.{name})", file.display()))
+    });
+    match missing.collect::<Vec<_>>().join(" and ") {
+        files if files.is_empty() => Ok(()),
+        files => Err(Failure::new(
+            Status::InvalidConfig,
+            format!(
+                "the node cannot start until you copy files that its inherited settings name: {files}"
+            ),
+        )),
     }
 }
 
@@ -233,7 +263,7 @@ fn store(file: &Path, text: &str) -> Result<(), Failure> {
     dunlin_durable::write(file, text, Kind::Own(0o666)).map_err(|e| cannot("write", file, &e))
 }
 
-fn cannot(what: &str, file: &Path, error: &io::Error) -> Failure {
+pub(super) fn cannot(what: &str, file: &Path, error: &io::Error) -> Failure {
     Failure::local(format!("cannot {what} {}: {error}", file.display()))
 }
 
@@ -366,6 +396,18 @@ mod tests {
             settings: SETTINGS.to_owned(),
             topology: Arc::new(topology),
         }
+    }
+
+    #[test]
+    fn missing_inherited_files_are_named() {
+        let folder = tempfile::tempdir().expect("a folder");
+        let settings = format!("{SETTINGS}[public_tls]\ncert = 'a.pem'\nkey = 'b.pem'");
+        for name in ["a.pem", "b.pem"] {
+            let failure = check_inherited_files(&settings, folder.path()).expect_err(name);
+            assert!(failure.message.contains(name), "{failure}");
+            fs::write(folder.path().join(name), "").expect("written");
+        }
+        check_inherited_files(&settings, folder.path()).expect("both exist");
     }
 
     #[test]

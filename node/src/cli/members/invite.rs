@@ -6,15 +6,17 @@ use std::time::Duration;
 
 use dunlin_client::{Client, Context, NodeId};
 use dunlin_node::admin::invitations::{self, Purpose};
-use dunlin_node::admin::{AdminError, JoinToken, Plan, issuer};
+use dunlin_node::admin::{AdminError, JoinToken, Plan, Site, issuer};
 use dunlin_node::transport::tls::ClusterCa;
 use dunlin_protocol::{Millis, Topology};
 
 use super::confirm;
+use super::setup::invitees::{JoinOptions, shared_names};
+use super::setup::unpinned::Unpinned;
 use crate::cli::access::certificate::load;
 use crate::cli::cluster::plan::Machine;
 use crate::cli::cluster::{ask_all, plan};
-use crate::cli::context::find;
+use crate::cli::context::{find, of_service};
 use crate::cli::failure::Failure;
 use crate::cli::syntax::command::Common;
 use crate::cli::terminal::output::{Output, counted, done, say};
@@ -47,6 +49,9 @@ pub(super) async fn invite(
         1 => "a new node".to_owned(),
         _ => format!("a machine with {nodes} new nodes"),
     };
+    if let Some(unpinned) = Unpinned::of(&topology, &site) {
+        say(&format!("note: {}", unpinned.note()));
+    }
     let (plan, purpose, question) = match gone {
         None => {
             let site = if yes {
@@ -97,6 +102,15 @@ pub(super) async fn invite(
         command += &format!("--nodes {nodes} ");
     }
     command += &token.text();
+    if common.context.is_none() && context == of_service() {
+        let options = JoinOptions {
+            is_service: true,
+            nodes,
+            names: shared_names(client),
+            lifetime,
+        };
+        command = options.command(&suggestion(&topology), &Site::default(), &token.text());
+    }
     if output.is_json() {
         let mut object = done("a new node is invited");
         object.insert("token".to_owned(), token.text().into());
@@ -125,10 +139,7 @@ pub(super) async fn renew(
         return Err(AdminError::NoMember(node).into());
     }
     let context = find(common.context.as_deref())?;
-    let issuer = match issuer::find(client).await? {
-        Some(issuer) => issuer,
-        None => issuer::install(client, &root(&context)?).await?,
-    };
+    let issuer = find_issuer(client, &context).await?;
     let purpose = Purpose::Renew(node);
     let (token, ends_at) = create(client, &context, &issuer, &purpose, lifetime).await?;
     let command = format!("dunlin node join --config FILE {}", token.text());
@@ -147,7 +158,7 @@ pub(super) async fn renew(
 }
 
 /// Creates an invitation. Returns its token, and when it expires.
-async fn create(
+pub(super) async fn create(
     client: &Client,
     context: &Path,
     issuer: &ClusterCa,
@@ -156,6 +167,14 @@ async fn create(
 ) -> Result<(JoinToken, Millis), Failure> {
     let ca_pem = Context::load(context)?.ca;
     Ok(invitations::create(client, issuer, &ca_pem, purpose, lifetime).await?)
+}
+
+/// Returns the cluster's issuer. Without one, installs it with the CA beside the context file.
+pub(crate) async fn find_issuer(client: &Client, context: &Path) -> Result<ClusterCa, Failure> {
+    match issuer::find(client).await? {
+        Some(issuer) => Ok(issuer),
+        None => Ok(issuer::install(client, &root(context)?).await?),
+    }
 }
 
 /// Loads the operator's CA, which lies beside the context file.

@@ -19,6 +19,7 @@ use dunlin_protocol::message::{Admission, Joining};
 use dunlin_protocol::{Change, Status};
 
 use super::folder::{Enrolled, Folder, key_file, with_resume_hint};
+use super::setup::service::{self, Service};
 use crate::cli::access::certificate::write_new;
 use crate::cli::cluster::plan;
 use crate::cli::failure::Failure;
@@ -33,6 +34,7 @@ pub(crate) struct Join {
     pub(super) what: JoinKind,
     /// Whether to run the node at once.
     pub(super) serve: bool,
+    pub(super) service: Service,
 }
 
 /// What the machine has already.
@@ -60,6 +62,9 @@ pub(super) async fn join(common: &Common, join: Join, output: &mut Output) -> Re
         return Err(Failure::usage("--serve does not work in the shell"));
     }
     let token = find_token(&join.token)?;
+    if let (JoinKind::New(new), true) = (&join.what, join.service.service) {
+        return Box::pin(service::join(common, &token, new, &join.service, output)).await;
+    }
     let options = Options {
         timeout: common.timeout,
         ..Options::new(token.nodes().to_vec(), token.credentials())
@@ -130,6 +135,11 @@ async fn enter(
     let folder = Folder::begin(common, new, &token.secret(), &client.topology())?;
     let entered = enrol(common, client, token, new, folder.keys()).await?;
     let nodes: Vec<_> = entered.nodes.iter().map(|(node, _)| *node).collect();
+    match folder.check_inherited_files(&entered) {
+        Err(failure) if serves => return Err(with_resume_hint(nodes[0], failure)),
+        Err(failure) => say(&format!("warning: {failure}")),
+        Ok(()) => {}
+    }
     let folder = folder.finish(entered)?;
     let config = folder.join("node.toml");
     let serve = format!("dunlin serve --config {}", config.display());
@@ -261,7 +271,7 @@ async fn plan_start(common: &Common, member: &Client, entered: &Enrolled) -> Opt
 }
 
 /// Returns this address, then the same with the next port, and so on.
-fn addresses(first: &str) -> impl Iterator<Item = String> {
+pub(super) fn addresses(first: &str) -> impl Iterator<Item = String> {
     let (host, port) = first.rsplit_once(':').unwrap_or((first, ""));
     let ports = port.parse::<u16>().unwrap_or_default()..=u16::MAX;
     ports.map(move |port| format!("{host}:{port}"))

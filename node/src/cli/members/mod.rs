@@ -9,9 +9,12 @@ pub(crate) mod loss;
 mod machine;
 mod recovery;
 mod setting;
+mod setup;
 pub(crate) mod waiting;
 
+pub(crate) use invite::find_issuer;
 pub(crate) use recovery::{Recover, confirm_loss, recover};
+pub(crate) use setup::Setup;
 
 use std::io::{self, IsTerminal};
 use std::path::PathBuf;
@@ -29,6 +32,8 @@ use self::draining::{Drain, RawDrain, drain};
 use self::invite::{Invite, invite, renew};
 use self::join::{Join, JoinKind, New, join};
 use self::setting::{RawSet, Set, set};
+use self::setup::invitees::{self, Hosts};
+use self::setup::service::Service;
 use self::waiting::wait;
 use super::cluster::plan::MAX_NODES;
 use super::cluster::{RawSite, ask_all, node_id, plan};
@@ -48,6 +53,9 @@ const INVITATION_LIFETIME: Duration = Duration::from_secs(3_600);
 #[derive(clap::Args, Debug)]
 #[command(after_help = "\
 Examples:
+  dunlin node invite db4              Print the command that sets up db4
+  dunlin node invite db4,db5,db6 --region us --witness db7
+                                      Add a region, and a witness in a third
   dunlin node invite --zone d         Invite a new machine, and print a token
   dunlin node join TOKEN --address 10.0.0.4:7400
                                       Run this on the new machine
@@ -66,11 +74,17 @@ pub(crate) struct RawNode {
 
 #[derive(clap::Subcommand, Debug)]
 enum RawTask {
-    /// Invite a new machine to join, and print the command to run there
+    /// Invite new machines to join, and print the command to run on each
     ///
     /// The printed command contains a secret token. The first machine to use it becomes a node and
     /// can read all data.
+    ///
+    /// With HOSTS or --witness, each host that is not a member yet gets a complete command, which
+    /// also starts its service. If HOSTS form the cluster's second region, keyspaces that name no
+    /// regions are pinned to the first, so that no data moves unasked.
     Invite {
+        #[command(flatten)]
+        hosts: Hosts,
         #[command(flatten)]
         new: RawNew,
     },
@@ -115,6 +129,8 @@ enum RawTask {
         /// Start the node after joining
         #[arg(long)]
         serve: bool,
+        #[command(flatten)]
+        service: Service,
     },
     /// Invite a node to renew a certificate that expired while the node was down
     Renew {
@@ -176,6 +192,7 @@ struct RawNew {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) enum Node {
     Invite(Invite),
+    InviteHosts(Invite, Box<Hosts>),
     Join(Join),
     Renew { node: NodeId, lifetime: Duration },
     Leave(Leave),
@@ -198,7 +215,8 @@ impl TryFrom<RawNode> for Node {
 
     fn try_from(raw: RawNode) -> Result<Self, Failure> {
         Ok(match raw.task {
-            RawTask::Invite { new } => Self::Invite(new.invite(None)?),
+            RawTask::Invite { hosts, new } if hosts.is_empty() => Self::Invite(new.invite(None)?),
+            RawTask::Invite { hosts, new } => Self::InviteHosts(new.invite(None)?, hosts.into()),
             RawTask::Replace { gone, new, force } => {
                 let gone = node_id("GONE", gone)?;
                 Self::Invite(new.invite(Some((gone, force)))?)
@@ -211,6 +229,7 @@ impl TryFrom<RawNode> for Node {
                 out,
                 config,
                 serve,
+                service,
             } => {
                 let address = address.unwrap_or_default();
                 let port = address.rsplit_once(':').map(|(_, port)| port.parse());
@@ -237,7 +256,12 @@ impl TryFrom<RawNode> for Node {
                         return Err(Failure::usage(message));
                     }
                 };
-                Self::Join(Join { token, what, serve })
+                Self::Join(Join {
+                    token,
+                    what,
+                    serve,
+                    service,
+                })
             }
             RawTask::Renew { id, expires } => Self::Renew {
                 node: node_id("ID", id)?,
@@ -301,7 +325,7 @@ fn lifetime(expires: Option<String>) -> Result<Duration, Failure> {
 
 pub(crate) async fn run(common: &Common, task: Node, output: &mut Output) -> Result<(), Failure> {
     let is_sure = match &task {
-        Node::Invite(invite) => invite.yes,
+        Node::Invite(invite) | Node::InviteHosts(invite, _) => invite.yes,
         Node::Leave(leave) => leave.yes,
         Node::Set(set) => set.yes,
         Node::Join(_) | Node::Renew { .. } | Node::AutoRemove(_) | Node::Drain(_) | Node::Wait => {
@@ -321,6 +345,9 @@ pub(crate) async fn run(common: &Common, task: Node, output: &mut Output) -> Res
     with_client(common, async |client| match task {
         Node::Join(_) => Ok(()),
         Node::Invite(task) => Box::pin(invite(common, client, task, output)).await,
+        Node::InviteHosts(task, hosts) => {
+            Box::pin(invitees::invite(common, client, task, *hosts, output)).await
+        }
         Node::Renew { node, lifetime } => {
             Box::pin(renew(common, client, node, lifetime, output)).await
         }

@@ -82,7 +82,7 @@ pub(crate) struct RawCommon {
         help_heading = "Common options"
     )]
     pub(crate) keyspace: Option<String>,
-    /// Context file of the cluster [default: DUNLIN_CONTEXT, or the running `dunlin dev`]
+    /// Context file of the cluster [default: DUNLIN_CONTEXT, `dunlin dev`, or for root this host's]
     #[arg(
         long,
         global = true,
@@ -264,6 +264,8 @@ Examples:
     Restore(crate::cli::backup::RawRestore),
     Bench(crate::cli::bench::RawBench),
     Serve(RawServe),
+    #[command(flatten)]
+    Setup(crate::cli::members::Setup),
     Certificate(crate::cli::access::certificate::RawCertificate),
     Token(crate::cli::access::token::RawToken),
     Verify(RawVerify),

@@ -4,7 +4,7 @@ use clap::Command;
 
 /// Each heading with its commands. A command that is not named goes under the last heading.
 const GROUPS: [(&str, &str); 7] = [
-    ("Getting started", "dev chaos shell"),
+    ("Getting started", "dev init chaos shell"),
     (
         "Keys",
         "put get delete cas incr append expire scan batch watch lock outcome",
@@ -15,7 +15,7 @@ const GROUPS: [(&str, &str); 7] = [
         "Running a cluster",
         "serve node cluster region repair recover upgrade clock",
     ),
-    ("Keyspaces and access", "keyspace token certificate"),
+    ("Keyspaces and access", "keyspace token context certificate"),
     ("Other commands", ""),
 ];
 

@@ -14,7 +14,7 @@ use crate::cli::admin::keyspace::Keyspace;
 use crate::cli::cp::Copy;
 use crate::cli::dev::chaos::Chaos;
 use crate::cli::failure::Failure;
-use crate::cli::members::Node;
+use crate::cli::members::{Node, Setup};
 use crate::cli::region::Region;
 
 /// The options that choose what a command acts on.
@@ -110,6 +110,16 @@ fn ignored(typed: &RawCommon, task: &Task) -> Vec<(&'static str, &'static str)> 
         Task::Request(Request::Token(_)) => {
             let why = "--read, --write and --admin name the keyspaces of a token";
             note(has_keyspace, "--keyspace", why);
+        }
+        Task::Request(Request::Setup(Setup::Context(_))) => {
+            let why = "--read, --write and --admin name the keyspaces of a context";
+            note(has_keyspace, "--keyspace", why);
+        }
+        Task::Request(Request::Setup(Setup::Init(_))) => {
+            for (is_there, option) in [(has_keyspace, "--keyspace")].into_iter().chain(connection) {
+                let is_ignored = is_there && option != "--timeout";
+                note(is_ignored, option, "the command creates a new cluster");
+            }
         }
         Task::Request(Request::Keyspace(task)) => {
             let is_other = has_keyspace && keyspace != changed_by(task);

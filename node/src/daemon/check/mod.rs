@@ -151,6 +151,11 @@ pub fn check(configs: &[Config], may_run: bool) -> Vec<Finding> {
     report.findings
 }
 
+/// Returns the configuration file of the systemd service, if that is installed.
+pub fn service_config() -> Option<std::path::PathBuf> {
+    unit::Unit::load()?.config()
+}
+
 fn is_taken(error: &io::Error) -> bool {
     error.kind() == io::ErrorKind::AddrInUse
 }

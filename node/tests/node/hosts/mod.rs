@@ -108,14 +108,14 @@ fn patiently(command: &str) -> String {
     format!("timeout 120 sh -c 'until {command}; do :; done'")
 }
 
-/// Follows docs/deployment.md to a cluster on three hosts.
+/// Follows docs/reference/manual-setup.md to a cluster on three hosts.
 fn found(network: &mut Network) {
     found_with(network, "");
 }
 
 /// The same, with more settings under `[cluster]`.
 fn found_with(network: &mut Network, settings: &str) {
-    let [files, _, serve] = &blocks("docs/deployment.md", "Three hosts")[..] else {
+    let [files, _, serve] = &blocks("docs/reference/manual-setup.md", "Three hosts")[..] else {
         panic!("the guide has three blocks");
     };
     // These hosts lack the package. `.ci/deb` takes the way with it.

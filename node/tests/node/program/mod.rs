@@ -17,6 +17,7 @@ mod far;
 mod few_replicas;
 mod files;
 mod forms;
+mod init;
 mod keyspaces;
 mod library;
 mod lock_signals;

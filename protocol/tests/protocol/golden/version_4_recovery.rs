@@ -2,8 +2,8 @@
 
 use dunlin_protocol::hash::HashEdit;
 use dunlin_protocol::message::{
-    ClientReply, ClientRequest, Notice, PeerRequest, RecoveryStatus, RepairRequest, ReplyBody,
-    SettingChange, RegionChange, Unit,
+    ClientReply, ClientRequest, Notice, PeerRequest, RecoveryStatus, RegionChange, RepairRequest,
+    ReplyBody, SettingChange, Unit,
 };
 use dunlin_protocol::{ClusterSetting, RegionOutage, Right};
 use dunlin_protocol::{Command, Epoch, Key, KeyspaceId, Millis, NodeId, PartitionId};
