@@ -1,0 +1,88 @@
+"""Cuts `eu` off under load, fails it over, and restores it, as docs/regions.md says.
+
+Its clients keep writing, although the operator vouches that it is stopped.
+"""
+
+import itertools
+import json
+import sys
+import time
+from pathlib import Path
+
+from fleet import Fleet
+from guide import ask, await_ready, blocks, follow, refused
+
+# What the plan must announce for each keyspace.
+PLAN = {"money": "available", "halves": "below-quorum", "ledger": "home", "carts": "local-levels"}
+PHASE_SECONDS = 5
+
+
+def keys_in(rows: str) -> set[str]:
+    return {json.loads(row)["key"] for row in rows.splitlines()}
+
+
+def drill(fleet: Fleet) -> None:
+    failover, restore = blocks("regions.md", "Failover")
+    fleet.run("db1", "sudo dunlin keyspace create halves --replicas eu=3,us=3")
+    fleet.run("db1", "sudo dunlin node wait; sudo dunlin put -k ledger gone 1 --level all")
+    rights = " ".join(f"--write {name}" for name in PLAN)
+    token = fleet.run("db1", f"sudo dunlin token create load {rights}").strip()
+    script, ca = Path(__file__).resolve().with_name("load.py"), fleet.path("db2", "ca.pem")
+    loads = [fleet.spawn(it, sys.executable, script, it, ca, token, *PLAN) for it in ["db1", "db4"]]
+    time.sleep(PHASE_SECONDS)
+
+    fleet.cut("eu")
+    cut_at = time.monotonic()
+    for command in ["token revoke shop", "keyspace create during --replicas us=3"]:
+        follow(fleet, "db5", f"sudo dunlin {command} --timeout 60s")
+    fleet.run("db2", "head -c 20M /dev/urandom > large; sudo dunlin put -k ledger large < large")
+    fleet.run("db2", "sudo dunlin delete -k ledger gone")
+    plan = ask(fleet, "db5", "region failover eu --dry-run")
+    announced = plan["unchanged"] | {it["keyspace"]: it["loss"] for it in plan["keyspaces"]}
+    assert PLAN.items() <= announced.items(), announced
+    refused(fleet, "db5", "sudo dunlin region failover eu --accept-loss -y", "--region-is-stopped")
+    dry_run, failover = failover.splitlines()
+    follow(fleet, "db5", dry_run)
+    commanded_at = time.monotonic()
+    follow(fleet, "db5", failover, typed="lose data\n")
+    fleet.run("db5", "sudo dunlin node wait")
+    time.sleep(PHASE_SECONDS)
+
+    fleet.reconnect()
+    reconnected_at = time.monotonic()
+    follow(fleet, "db2", restore)
+    await_ready(fleet, "db1")
+    restored_at = time.monotonic()
+    time.sleep(PHASE_SECONDS)
+    eu, us = (json.loads(it.communicate()[0]) for it in loads)
+    assert ask(fleet, "db1", "keyspace show ledger")["serial"] == "eu"
+
+    print(f"The failover began {commanded_at - cut_at:.1f} s after the cut. Longest gaps in `us`:")
+    print("keyspace  announced     outage  restore  acknowledged  lost")
+    [export] = fleet.path("db2", "lost-writes").iterdir()
+    for name, loss in PLAN.items():
+        acknowledged = eu[name] | us[name]
+        stored = keys_in(fleet.run("db1", f"sudo dunlin export -k {name} --level each-quorum"))
+        lost, times = acknowledged.keys() - stored, list(us[name].values())
+        gaps = [
+            max(b - a for a, b in itertools.pairwise(times) if (a < reconnected_at) == is_outage)
+            for is_outage in [True, False]
+        ]
+        shown = " ".join(f"{gap:6.1f} s" for gap in gaps)
+        print(f"{name:9} {loss:12}{shown} {len(acknowledged):13} {len(lost):5}", flush=True)
+        assert bool(lost) == (loss == "home"), lost
+        assert all(key in eu[name] for key in lost), lost
+        assert lost <= keys_in("".join(it.read_text() for it in export.glob(f"{name}/*puts*")))
+        serves_by = commanded_at if name in plan["unchanged"] else reconnected_at
+        assert any(cut_at + 1 < at < serves_by for at in times), f"{name} did not serve"
+        assert min(max(eu[name].values()), max(times)) > restored_at, f"{name} did not resume"
+    apply_the_export(fleet, f"lost-writes/{export.name}/ledger")
+
+
+def apply_the_export(fleet: Fleet, folder: str) -> None:
+    refused(fleet, "db2", "sudo dunlin get -k ledger large", "")
+    fleet.run("db2", "sudo dunlin get -k ledger gone")
+    follow(fleet, "db2", f"sudo dunlin import -k ledger {folder}/puts.jsonl")
+    follow(fleet, "db2", f"sudo cat {folder}/deletes.jsonl | sudo dunlin batch -k ledger")
+    fleet.run("db2", "sudo dunlin get -k ledger large | cmp large")
+    assert fleet.attempt("db2", "sudo dunlin get -k ledger gone").returncode == 1
