@@ -72,6 +72,11 @@ pub fn is_hash(attributes: &Attributes) -> bool {
     (attributes.0.iter()).any(|(name, value)| (&**name, &**value) == TYPE)
 }
 
+/// Whether a value is a hash, or one of Redis's other collections.
+pub(super) fn is_collection(attributes: &Attributes) -> bool {
+    attributes.0.iter().any(|(name, _)| name == TYPE.0)
+}
+
 /// Marks a value as a hash.
 pub fn mark(attributes: &mut Attributes) {
     if !is_hash(attributes) {

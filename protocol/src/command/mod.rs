@@ -75,6 +75,7 @@ impl Command {
     pub fn apply(&self, current: Option<&Content>) -> Result<(Content, Option<i64>), CommandError> {
         let attributes = current.and_then(Content::attributes);
         let is_hash = attributes.is_some_and(hash::is_hash);
+        let is_typed = attributes.is_some_and(hash::is_collection);
         let mut attributes = attributes.cloned().unwrap_or_default();
         let stored = |error| current.map(|it| it.bytes().ok_or(error)).transpose();
         let (value, result) = match self {
@@ -83,7 +84,7 @@ impl Command {
             }
             Self::Bytes(Edit::Increment { by, min, max }) => {
                 let number = stored(CommandError::NotANumber)?.map_or(Some(0), |it| number_in(it));
-                let number = number.filter(|_| !is_hash);
+                let number = number.filter(|_| !is_typed);
                 let sum = number.ok_or(CommandError::NotANumber)?.checked_add(*by);
                 let sum = sum.ok_or(CommandError::Overflow)?;
                 if min.is_some_and(|min| sum < min) || max.is_some_and(|max| sum > max) {
@@ -91,7 +92,7 @@ impl Command {
                 }
                 (sum.to_string().into(), sum)
             }
-            Self::Bytes(Edit::Append { .. }) if is_hash => return Err(CommandError::WrongType),
+            Self::Bytes(Edit::Append { .. }) if is_typed => return Err(CommandError::WrongType),
             Self::Bytes(Edit::Append { bytes, max_len }) => {
                 let len = current.map_or(0, Content::full_len) + bytes.len() as u64;
                 if max_len.is_some_and(|most| len > most) {

@@ -39,6 +39,7 @@ fn a_collection_has_a_type_an_expiry_and_a_stable_format() {
             for other in "GET k,INCR k,APPEND k a,HSET k a 1,HSETNX k a 1,HDEL k a".split(',') {
                 check(redis, &format!("{other} => -WRONGTYPE..")).await;
             }
+            assert!(client.append("k", "x").await.is_err());
             assert_eq!(client.get("k").await?.ok_or("no value")?.value, stored);
             check(redis, &format!("{remove} => ..\nEXISTS k => :0")).await;
 
