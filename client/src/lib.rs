@@ -214,6 +214,9 @@ pub use options::Options;
 #[doc(hidden)]
 pub use request::WriteId;
 pub use request::{
+    Check, FailedItem, ItemResult, Transact, TransactError, TransactionItem, UpdateMany,
+};
+pub use request::{
     Get, GetMany, GetStream, OutcomeQuery, PutStream, Refusal, ResponseFuture, Settled, Update,
     Updated, UploadError, Uploaded, Write, WriteMany, Written,
 };

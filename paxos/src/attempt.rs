@@ -37,7 +37,9 @@ impl Attempt {
             Action::Write {
                 mutation: Mutation::Edit { edit, .. },
                 ..
-            } => edit.appended().map(|bytes| bytes.len()),
+            } if dunlin_protocol::transaction::payload(&self.action).is_none() => {
+                edit.appended().map(|bytes| bytes.len())
+            }
             _ => None,
         }
     }

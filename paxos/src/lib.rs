@@ -21,8 +21,10 @@ mod lineage;
 mod memory;
 mod proposer;
 mod tally;
+mod transaction;
 
 pub use attempt::Attempt;
 pub use config::{Config, Context};
 pub use effect::{Effect, Ending};
 pub use proposer::Proposer;
+pub use transaction::{Transaction, TransactionEffect};

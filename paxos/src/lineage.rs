@@ -46,8 +46,8 @@ impl Lineage {
             }
         }
         // An absent record has no operation. Neither has one that no operation made, such as that
-        // of an expiry.
-        if !head.stamp.is_zero() && !head.op_id.is_zero() {
+        // of an expiry. A claim names a transaction, which is not applied yet.
+        if !head.stamp.is_zero() && !head.op_id.is_zero() && !head.is_claimed() {
             lineage.add(head.op_id, head.stamp);
         }
         Some(lineage)

@@ -75,6 +75,14 @@ pub enum Canary {
     ResendGetsNewId,
     /// A restored region keeps the records of its abandoned replicas.
     OldHomeReturns,
+    /// A claimed tombstone is collected like any other. Only the explorer plants this.
+    ClaimedTombstoneIsFree,
+    /// Quorum reads return a claimed value instead of waiting for its release.
+    ReadIgnoresClaim,
+    /// A transaction releases its own writes, whatever decision is stored.
+    CommitIgnoresAbort,
+    /// A recovery releases a claim unchanged, although the transaction has committed.
+    RecoveryDropsWrites,
     /// Clients and nodes take on every request, however long it has to wait.
     NothingIsShed,
     /// A node reports nothing wrong while its disk hangs.
@@ -120,6 +128,9 @@ impl Canary {
         Self::RefusalLeavesProposal,
         Self::ResendGetsNewId,
         Self::OldHomeReturns,
+        Self::ReadIgnoresClaim,
+        Self::CommitIgnoresAbort,
+        Self::RecoveryDropsWrites,
         Self::NothingIsShed,
         Self::HungDiskIsHealthy,
         Self::SickNodeVouches,

@@ -55,6 +55,7 @@ mod time;
 mod tokens;
 mod topology;
 mod trace_parent;
+pub mod transaction;
 mod version;
 #[cfg(feature = "x509")]
 pub mod x509;

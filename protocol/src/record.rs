@@ -278,6 +278,18 @@ impl RecordHead {
         self.chunked_len.unwrap_or(self.value_len.into())
     }
 
+    /// Whether the transaction `op_id` has claimed the key (docs/protocol.md 2.13). Every other
+    /// record that an operation makes has its stamp as its version.
+    #[inline]
+    pub fn is_claimed(&self) -> bool {
+        self.version != self.stamp && !self.op_id.is_zero()
+    }
+
+    /// Whether this is a tombstone that replicas may collect. A claimed one counts as a value.
+    pub fn is_free_tombstone(&self) -> bool {
+        self.tombstone && (!self.is_claimed() || crate::Canary::ClaimedTombstoneIsFree.is_planted())
+    }
+
     /// Whether this is a stub: an expired value whose content was given up (docs/protocol.md 2.3).
     pub fn is_stub(&self) -> bool {
         self.tombstone && self.expires_at.is_some()

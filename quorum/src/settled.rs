@@ -97,6 +97,6 @@ pub(crate) fn is_behind(view: &View, ballot: Ballot, head: &RecordHead) -> bool 
     if ballot.is_zero() {
         return !view.is_serial() && held < head.stamp;
     }
-    let hides = head.tombstone && view.ballot.is_zero() && held.is_long_after(head.stamp);
+    let hides = head.is_free_tombstone() && view.ballot.is_zero() && held.is_long_after(head.stamp);
     !hides && (view.ballot, held) < (ballot, head.stamp)
 }

@@ -41,8 +41,8 @@ const MAX_RESTARTS: u32 = 3;
 #[derive(Clone, Debug)]
 #[must_use = "a request is sent when it is awaited"]
 pub struct Get {
-    draft: Draft,
-    value: bool,
+    pub(super) draft: Draft,
+    pub(super) value: bool,
 }
 
 impl Get {

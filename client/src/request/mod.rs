@@ -13,6 +13,7 @@ mod session;
 mod settled;
 mod storing;
 mod succession;
+mod transaction;
 mod update;
 mod write;
 mod write_id;
@@ -46,6 +47,9 @@ pub use outcome::OutcomeQuery;
 pub use put_stream::{PutStream, UploadError, Uploaded};
 pub use refusal::Refusal;
 pub use settled::Settled;
+pub use transaction::{
+    Check, FailedItem, ItemResult, Transact, TransactError, TransactionItem, UpdateMany,
+};
 pub use update::{Update, Updated};
 pub use write::{Write, Written};
 pub use write_id::WriteId;

@@ -108,19 +108,24 @@ impl WriteId {
         matches!(action, Action::Write { conditions, mutation: Mutation::Put { .. } | Mutation::Delete } if conditions.is_empty())
     }
 
-    /// Completes a write, and returns its operation id.
-    pub(super) fn prepare(self, draft: &mut Draft, action: &mut Action) -> Result<OpId, Error> {
-        let client = &draft.client;
+    /// Returns the default TTL of all attempts, unless this node has yet to learn of a rename.
+    pub(super) fn default_ttl(&self, client: &Client) -> Result<u64, Error> {
         if self.renames > renames(&client.core.names(), client.keyspace()) {
             client.core.refresh_in_background();
             let why = "the write id follows a rename that this node does not know yet";
             return Err(Error::refused(Status::NotReady, why));
         }
+        Ok(self.default_ttl_millis)
+    }
+
+    /// Completes a write, and returns its operation id.
+    pub(super) fn prepare(self, draft: &mut Draft, action: &mut Action) -> Result<OpId, Error> {
+        let ttl = self.default_ttl(&draft.client)?;
         if let Action::Write { mutation, .. } = action
             && std::mem::take(&mut draft.has_default_ttl)
-            && self.default_ttl_millis > 0
+            && ttl > 0
         {
-            mutation.expire_new(self.default_ttl_millis);
+            mutation.expire_new(ttl);
         }
         if !Self::stays_plain(action) {
             return Ok(self.op_id);

@@ -2,7 +2,9 @@
 //! outcome query of 1.8 and the expiry decision of 2.3. It sends nothing and keeps no state.
 //!
 //! `writing.rs` has what a write makes of a record: its conditions, limits and changes.
+//! `claims.rs` has the steps of transactions.
 
+mod claims;
 mod writing;
 
 use dunlin_protocol::register::RecordView;
@@ -13,6 +15,7 @@ use dunlin_protocol::{
 use crate::effect::Ending;
 use crate::lineage::Lineage;
 
+pub(crate) use self::claims::{Stepped, evaluate};
 use self::writing::{Change, Stop};
 
 /// An operation and the current record that it meets (`cur` in P2).
@@ -122,7 +125,8 @@ impl Case<'_> {
             return None;
         };
         let checked = conditions.iter().try_for_each(|it| self.check(it));
-        (self.is_live() && matches!(checked, Err(Stop::Fails))).then(|| self.found())
+        (self.is_live() && !self.head().is_claimed() && matches!(checked, Err(Stop::Fails)))
+            .then(|| self.found())
     }
 
     /// Returns the answer that the present value fails a condition or a limit.

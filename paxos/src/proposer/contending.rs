@@ -68,7 +68,7 @@ impl Proposer {
         }
         let is_hot = self.turns.is_hot(now, self.config.turns_after);
         let continues = has_rival || !has_winner && self.turns.open.is_some();
-        if !(is_hot && continues && record.head.is_live(cx.now.wall)) {
+        if !(is_hot && continues && record.head.is_live(cx.now.wall) && !record.head.is_claimed()) {
             self.end_turns(cx, &record);
             return None;
         }

@@ -2,14 +2,15 @@
 //! one operation after the other (2.1).
 
 use dunlin_protocol::register::{RecordView, RegisterRequest, combine};
+use dunlin_protocol::transaction::Step as TransactionStep;
 use dunlin_protocol::{
-    Ballot, Command, Content, DrawError, Mark, Record, ReplicaSet, Stamp, WHOLE_LEN,
+    Action, Ballot, Command, Content, DrawError, Mark, Record, ReplicaSet, Stamp, WHOLE_LEN,
 };
 
 use crate::config::Context;
 use crate::effect::Ending;
 use crate::fingerprint::Fingerprint;
-use crate::judge::{Case, Draft, Judgement, Reply};
+use crate::judge::{Case, Draft, Judgement, Reply, Stepped};
 
 use super::Proposer;
 use super::item::Item;
@@ -24,6 +25,8 @@ enum Step {
     Stays { ending: Ending, is_sure: bool },
     /// It makes this record.
     Follows { record: RecordView, answer: Reply },
+    /// It waits for the release of a claim.
+    Blocked,
     /// Parts of the record are missing.
     Incomplete,
 }
@@ -79,6 +82,19 @@ impl Proposer {
             stable,
             holders: ReplicaSet::EMPTY,
         };
+        // The release can use the ballot if these operations only begin to wait for it.
+        let head = found.current.head;
+        if head.is_claimed()
+            && self
+                .batch
+                .iter()
+                .all(|it| it.round_trips == 0 && it.is_rival_of(head.op_id))
+        {
+            self.next = Some(next);
+            self.batch.iter_mut().for_each(|it| it.ending = None);
+            self.wait_for(cx, head);
+            return self.begin(cx);
+        }
         #[cfg(test)]
         if self.broken == Some(crate::explore::Rule::NextOnce) {
             self.next = Some(next);
@@ -100,7 +116,7 @@ impl Proposer {
             content: found.current.content.clone(),
         };
         let horizon = self.config.horizon(cx.now.wall);
-        if present.head.reach.wall() > horizon {
+        if present.head.reach.wall() > horizon && !present.head.is_claimed() {
             let Some(content) = present.content.clone() else {
                 return self.fetch(cx, found);
             };
@@ -109,11 +125,15 @@ impl Proposer {
                 Err(error) => return self.do_without_stamp(cx, error),
             };
         }
-        let mut is_sure = true;
+        let (mut is_sure, mut claim) = (true, None);
         let mut batch = std::mem::take(&mut self.batch);
         for item in &mut batch {
             (item.is_proposed, item.ending) = (false, None);
+            if present.head.is_claimed() && !item.releases() {
+                claim = Some(present.head);
+            }
             match self.step(cx, item, &found, &present) {
+                Ok(Step::Blocked) => {}
                 Ok(Step::Stays {
                     ending,
                     is_sure: is_so,
@@ -124,7 +144,7 @@ impl Proposer {
                 }
                 Ok(Step::Follows { record, answer }) => {
                     present = record;
-                    item.is_proposed = matches!(answer, Reply::Own { .. });
+                    item.is_proposed = matches!(answer, Reply::Own { .. }) || item.step.is_some();
                     if let Reply::Own {
                         number: Some(number),
                     } = answer
@@ -148,6 +168,12 @@ impl Proposer {
         self.batch = batch;
         if self.ballot.is_fast() {
             return self.propose_fast(cx, found.current, &present);
+        }
+        if let Some(claim) = claim {
+            self.wait_for(cx, claim);
+            if !present.head.is_claimed() {
+                self.wake();
+            }
         }
         let is_same = present.head.stamp == found.current.head.stamp;
         if is_same && is_sure {
@@ -227,6 +253,42 @@ impl Proposer {
             stable: found.stable,
             now: cx.now.wall.max(attempt.op_id.wall()),
         };
+        let stays = |record| Step::Stays {
+            ending: Ending::Read { record },
+            is_sure: found.stable && found.has_entry && attempt.need == 0,
+        };
+        if let Some(step) = &item.step {
+            return Ok(match case.judge_step(step) {
+                Stepped::Incomplete => Step::Incomplete,
+                Stepped::Blocked => Step::Blocked,
+                Stepped::Done => stays(shown_to(step, present)),
+                Stepped::ExpiresFirst(draft) => {
+                    let expired = self.follow(cx, attempt.op_id, present, draft)?;
+                    self.step(cx, item, found, &expired)?
+                }
+                Stepped::Makes(mut draft, version) => {
+                    // A claim enters no lineage.
+                    let owner = std::mem::take(&mut draft.op_id);
+                    let mut record = self.follow(cx, attempt.op_id, present, draft)?;
+                    (record.head.op_id, record.head.version) =
+                        (owner, version.unwrap_or(record.head.stamp));
+                    let answer = Reply::Fixed(Ending::Read {
+                        record: shown_to(step, &record),
+                    });
+                    Step::Follows { record, answer }
+                }
+            });
+        }
+        if case.is_blocked() {
+            // Repair and rebalancing settle a claim like any record.
+            let settles =
+                attempt.need == usize::MAX && matches!(attempt.action, Action::Read { .. });
+            return Ok(if settles {
+                stays(present.clone())
+            } else {
+                Step::Blocked
+            });
+        }
         let judgement = case.judge();
         #[cfg(test)]
         let judgement = crate::explore::bend(self.broken, &case, judgement);
@@ -315,7 +377,12 @@ impl Proposer {
 
     /// Adds the lineage and the reach to a record that is to be proposed.
     pub(super) fn remember(&mut self, cx: &Context<'_>, record: Record) -> Record {
-        let (stamp, op_id) = (record.stamp, record.op_id);
+        let stamp = record.stamp;
+        let op_id = if record.version == stamp {
+            record.op_id
+        } else {
+            Stamp::ZERO
+        };
         let now = cx.now.wall;
         let (lineage, reach) = self.memory.propose(stamp, op_id, &self.config, now);
         #[cfg(test)]
@@ -396,6 +463,19 @@ impl Proposer {
     pub(super) fn finish_judged(&mut self, mut item: Item) {
         let ending = item.ending.take().expect("every operation was judged");
         self.finish(item, ending);
+    }
+}
+
+/// Returns as much of a record as the answer to a step needs.
+fn shown_to(step: &TransactionStep, record: &RecordView) -> RecordView {
+    let wants_value = matches!(
+        step,
+        TransactionStep::Claim { wants_value: true } | TransactionStep::Decide { .. }
+    );
+    RecordView {
+        head: record.head,
+        lineage: None,
+        content: record.content.clone().filter(|_| wants_value),
     }
 }
 

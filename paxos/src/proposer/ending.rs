@@ -32,6 +32,9 @@ impl Proposer {
             item.in_doubt |= item.is_proposed && !is_void;
             let ending = timed_out(need, got, item.may_take_effect());
             self.finish(item, ending);
+        } else if let Some(item) = self.take_waiting(number) {
+            let ending = timed_out(need, 0, item.may_take_effect());
+            self.finish(item, ending);
         } else if let Some(at) = self.queue.iter().position(is_it) {
             let item = self.queue.remove(at).expect("just found");
             let ending = if item.round_trips > 0 {
@@ -63,7 +66,7 @@ impl Proposer {
     /// Whether an operation counts as tried, if this proposer is dropped and another one gets the
     /// operation.
     pub fn has_tried(&self, number: u64) -> bool {
-        let undecided = self.batch.iter().chain(&self.queue);
+        let undecided = self.batch.iter().chain(&self.queue).chain(self.waiting());
         let item = undecided
             .chain(self.turns.iter())
             .find(|item| item.number == number);
@@ -77,6 +80,7 @@ impl Proposer {
             .batch
             .iter()
             .chain(&self.queue)
+            .chain(self.waiting())
             .chain(&self.winners)
             .chain(self.turns.iter())
             .chain(&self.owed);

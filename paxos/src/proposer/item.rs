@@ -1,5 +1,6 @@
 //! `Item`: an operation in the hands of a proposer.
 
+use dunlin_protocol::transaction::{self, Step};
 use dunlin_protocol::{Action, Canary, Command, Failure, Quorums, ReplicaSet, Stamp, Tick};
 
 use crate::attempt::Attempt;
@@ -11,6 +12,8 @@ pub(super) struct Item {
     /// The driver's number of the operation.
     pub(super) number: u64,
     pub(super) attempt: Attempt,
+    /// The step of a transaction that its action carries.
+    pub(super) step: Option<Box<Step>>,
     /// Number of round trips that were made for it.
     pub(super) round_trips: u32,
     /// Number of replicas that confirmed the decision that its answer rests on.
@@ -45,6 +48,7 @@ impl Item {
     pub(super) fn new(number: u64, attempt: Attempt) -> Self {
         Self {
             number,
+            step: transaction::from_action(&attempt.action),
             attempt,
             round_trips: 0,
             confirmed: 0,
@@ -77,7 +81,10 @@ impl Item {
 
     /// Notes that these replicas may hold an abandoned proposal that applies it.
     pub(super) fn expose(&mut self, holders: ReplicaSet) {
-        if !Canary::RefusalLeavesProposal.is_planted() {
+        if self.step.is_some() {
+            // A step is never refused, so it has nothing to withdraw.
+            self.in_doubt |= !holders.is_empty();
+        } else if !Canary::RefusalLeavesProposal.is_planted() {
             self.exposed = self.exposed.or(holders);
             self.in_doubt |= !holders.is_empty();
         }
@@ -101,6 +108,7 @@ impl Item {
         let action = &self.attempt.action;
         matches!(action, Action::Write { conditions, .. } if !conditions.is_empty())
             && !Command::is_marked(action)
+            && self.step.is_none()
     }
 
     /// Whether the operation takes turns with others (docs/protocol.md 1.12).

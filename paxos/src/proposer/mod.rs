@@ -17,6 +17,7 @@ mod state;
 #[cfg(test)]
 mod tests;
 mod turns;
+mod waiting;
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -96,6 +97,7 @@ pub struct Proposer {
     winners: Vec<Item>,
     /// The compare-and-sets that take turns, once the key is contested again and again.
     turns: Turns,
+    waiters: Option<Box<waiting::Waiters>>,
     /// How many of the next rounds take a single operation. Replicas have refused a round, and the
     /// reason may be only one of its operations.
     single: usize,
@@ -158,6 +160,7 @@ impl Proposer {
             lacking: ReplicaSet::EMPTY,
             winners: Vec::new(),
             turns: Turns::default(),
+            waiters: None,
             single: 0,
             undecided_at: ReplicaSet::EMPTY,
             is_bypassing: false,
@@ -251,7 +254,7 @@ impl Proposer {
         if cx.clock.observe(item.attempt.op_id, cx.now.wall).is_err() {
             return self.finish(item, Ending::ClockSkew);
         }
-        if !slack.is_zero() && item.attempt.action.is_write() {
+        if !slack.is_zero() && item.attempt.action.is_write() && item.step.is_none() {
             // A blind write waits for one turn at a time, also behind a long queue.
             let hold = item.attempt.compares().then(|| self.longest_hold());
             item.held_until = Some(cx.now.tick + hold.map_or(slack, |it| it.min(slack)));
@@ -333,6 +336,7 @@ impl Proposer {
     /// nothing.
     pub fn handle_timeout(&mut self, cx: &mut Context<'_>) {
         self.handle_turn_timeout(cx);
+        self.recheck(cx);
         if self.round_timer().is_none_or(|at| cx.now.tick < at) {
             return;
         }
@@ -374,7 +378,7 @@ impl Proposer {
     /// The time at which to call [`handle_timeout`](Self::handle_timeout), or `None` if the
     /// proposer waits only for operations.
     pub fn poll_timeout(&self) -> Option<Tick> {
-        let timers = self.round_timer().into_iter();
+        let timers = self.round_timer().into_iter().chain(self.recheck_at());
         timers.chain(self.turns.poll_timeout()).min()
     }
 
@@ -456,6 +460,7 @@ impl Proposer {
     /// Takes operations for the next round from the queue, after those of the last one that are
     /// still undecided.
     fn gather(&mut self) {
+        self.wake_for_release();
         let most = match self.single {
             0 => self.config.batch.max(1),
             _ => 1,

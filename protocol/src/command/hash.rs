@@ -74,7 +74,10 @@ pub fn is_hash(attributes: &Attributes) -> bool {
 
 /// Whether a value is a hash, or one of Redis's other collections.
 pub(super) fn is_collection(attributes: &Attributes) -> bool {
-    attributes.0.iter().any(|(name, _)| name == TYPE.0)
+    attributes
+        .0
+        .iter()
+        .any(|(name, kind)| name == TYPE.0 && matches!(&**kind, "hash" | "list" | "set" | "zset"))
 }
 
 /// Marks a value as a hash.

@@ -52,7 +52,8 @@ impl<P: Copy> Register<P> {
         let head = self.head();
         // The age covers the time of expiry. A value with a ballot stays: where it is left, it
         // would win over later plain writes, since P2 excuses only tombstones.
-        let is_over = head.tombstone || head.expires_at.is_some() && self.ballot.is_zero();
+        let is_over =
+            head.is_free_tombstone() || head.expires_at.is_some() && self.ballot.is_zero();
         is_over && self.pending.is_none() && self.is_aged(at, wall, times)
     }
 

@@ -196,7 +196,7 @@ fn was_dropped_in_part(entry: &Current, views: &[(usize, View)]) -> bool {
     let written_again =
         |v: &View| v.ballot.is_zero() && v.record.head.stamp.is_long_after(entry.stamp);
     !entry.pending
-        && entry.find(views).head.tombstone
+        && entry.find(views).head.is_free_tombstone()
         && views.iter().any(|(_, v)| written_again(v))
 }
 
@@ -234,7 +234,7 @@ fn newest_plain(views: &[(usize, View)]) -> Current {
 pub fn covers(own: &View, ballot: Ballot, head: &RecordHead) -> bool {
     let held = &own.record.head;
     match (own.ballot.is_zero(), ballot.is_zero()) {
-        (false, true) => !(held.tombstone && head.stamp.is_long_after(held.stamp)),
+        (false, true) => !(held.is_free_tombstone() && head.stamp.is_long_after(held.stamp)),
         _ => (own.ballot, held.stamp) >= (ballot, head.stamp),
     }
 }

@@ -263,7 +263,7 @@ impl<P: Copy> Register<P> {
             .is_some_and(|(pending, _)| pending.is_fast() && pending.is_long_after(ballot));
         let written_since =
             self.ballot.is_zero() && (proposed_since || head.stamp.is_long_after(record.stamp));
-        if record.head().tombstone && written_since {
+        if record.head().is_free_tombstone() && written_since {
             return answer(RegisterReply::Unsettled);
         }
         change(RegisterReply::Installed, Change::Store { ballot })

@@ -42,6 +42,9 @@ fn catchers(canary: Canary) -> &'static [Invariant] {
         Canary::RefusalLeavesProposal => &[Invariant::RefusalsHold],
         Canary::ResendGetsNewId => &[Invariant::Linearizable],
         Canary::OldHomeReturns => &[Invariant::OldHomeStaysOut],
+        Canary::ReadIgnoresClaim | Canary::CommitIgnoresAbort | Canary::RecoveryDropsWrites => {
+            &[Invariant::Serializable]
+        }
         Canary::ChunksStayRotten => &[Invariant::AllIsWell],
         Canary::ClockStepIsAdopted => &[Invariant::TimeHolds],
         Canary::RemovalTrustsOneView => &[Invariant::RemovalsAreJustified],
@@ -77,6 +80,13 @@ pub(super) fn only(canary: Canary) -> Option<&'static [Part]> {
         }
         Canary::ResendGetsNewId => &[Part::Plain, Part::Resends],
         Canary::OldHomeReturns => &[Part::Serial, Part::Failover],
+        Canary::ReadIgnoresClaim | Canary::CommitIgnoresAbort | Canary::RecoveryDropsWrites => &[
+            Part::Plain,
+            Part::Transactions,
+            Part::Crashes,
+            Part::Partitions,
+            Part::Pauses,
+        ],
         Canary::NothingIsShed => &[Part::Plain, Part::Overload],
         Canary::HungDiskIsHealthy | Canary::SickNodeVouches => &[Part::Plain, Part::SickNode],
         _ => return None,

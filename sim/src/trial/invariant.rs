@@ -60,6 +60,8 @@ pub(super) enum Invariant {
     OverloadEnds,
     /// What only an old home has acknowledged is exported, and never returns.
     OldHomeStaysOut,
+    /// Transactions and serial operations on their keys are strictly serializable.
+    Serializable,
 }
 
 impl Invariant {
@@ -92,6 +94,7 @@ impl Invariant {
             Self::RecoverIsRight => "recover does the wrong thing",
             Self::SicknessCounts => "a sick node misleads or obstructs the operator",
             Self::OverloadEnds => "requests still fail after an overload",
+            Self::Serializable => "transactions have no serial order",
             Self::OldHomeStaysOut => "an old home's write returns, or is not exported",
             Self::DeadNodesGo => "a dead node is not removed",
         }

@@ -112,6 +112,8 @@ parts! {
     Resends = "resends",
     /// A region is failed over while it is down or only cut off, and is then restored.
     Failover = "failover",
+    /// Transfers and other transactions, beside serial operations on their keys.
+    Transactions = "transactions",
 }
 
 /// A set of parts.

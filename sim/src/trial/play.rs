@@ -25,6 +25,7 @@ use super::users::redis::Callers;
 #[cfg(feature = "s3")]
 use super::users::s3::Creators;
 use super::users::tenant::Tenant;
+use super::users::transactions::Bank;
 use super::users::user::User;
 use super::users::watcher::Watcher;
 use super::users::workload::Phase;
@@ -52,6 +53,7 @@ struct Cast {
     creators: Option<Rc<Creators>>,
     #[cfg(feature = "redis")]
     callers: Option<Rc<Callers>>,
+    bank: Option<Rc<Bank>>,
     tenant: Option<Rc<Tenant>>,
 }
 
@@ -113,6 +115,7 @@ impl Cast {
             } else {
                 None
             },
+            bank: Bank::connect(journal.clone()).await,
             lockers: Lockers::connect(journal.clone()).await,
             #[cfg(feature = "backups")]
             backups: if plan.parts.has(Part::Backups) {
@@ -238,6 +241,11 @@ impl Cast {
                 .clone()
                 .map(|it| spawn_local(it.work(random.fork("redis", 0)))),
         );
+        tasks.extend(
+            self.bank
+                .clone()
+                .map(|it| spawn_local(it.work(random.fork("bank", 0)))),
+        );
         tasks
     }
 
@@ -284,6 +292,10 @@ impl Cast {
         #[cfg(feature = "redis")]
         if let Some(callers) = &self.callers {
             self.expect("the check of Redis keys", Box::pin(callers.audit()))
+                .await?;
+        }
+        if let Some(bank) = &self.bank {
+            self.expect("the check of accounts", Box::pin(bank.audit()))
                 .await?;
         }
         if let Some(lockers) = &self.lockers {

@@ -15,7 +15,7 @@ const FLOORS: &[(&str, &[&str])] = &[
             "availability codec",
             "frame",
             "answer message",
-            "register request_options",
+            "register request_options transaction",
             "command operation",
             "condition mutation receipt",
             "record",
@@ -37,7 +37,7 @@ const FLOORS: &[(&str, &[&str])] = &[
         "quorum/src",
         &["gathering tally", "read scan write", "candidates repair"],
     ),
-    ("paxos/src", &["proposer", "judge"]),
+    ("paxos/src", &["proposer transaction", "judge"]),
     ("node/src", &["cli fuzzing", "daemon"]),
     (
         "node/core/src",

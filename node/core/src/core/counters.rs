@@ -13,7 +13,7 @@ const SYSTEM_READ: &str = "get_system";
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct RequestKind {
     /// What is asked for: `get`, `put`, `delete`, `cas`, `incr`, `append`, `expire`, `hash`,
-    /// `outcome` or `scan`, or for the chunks of large values `get_chunk` or `put_chunk`.
+    /// `transact`, `outcome` or `scan`, or for chunks `get_chunk` or `put_chunk`.
     pub operation: &'static str,
     /// The consistency level.
     pub level: Level,
@@ -112,6 +112,9 @@ impl RequestKind {
                 mutation,
             } => match mutation {
                 Mutation::Edit { edit, .. } => match edit {
+                    _ if dunlin_protocol::transaction::payload(&operation.action).is_some() => {
+                        "transact"
+                    }
                     _ if Command::is_marked(&operation.action) => "hash",
                     Edit::Increment { .. } => "incr",
                     Edit::Append { .. } => "append",
@@ -161,6 +164,10 @@ pub struct Counters {
     pub listed_bytes: u64,
     /// Keys with an abandoned pending proposal that this node had settled.
     pub settled_keys: u64,
+    /// The number of tries of transactions that were aborted, and then repeated.
+    pub transaction_aborts: u64,
+    /// The number of claims whose recovery this node has begun.
+    pub claim_recoveries: u64,
     /// Keys that this node has dropped from all their replicas.
     pub collected_keys: u64,
     /// Requests, replies and datagrams that it has received from peers.

@@ -34,6 +34,8 @@ pub(crate) enum Owner {
     Batch,
     /// A count for a quota, which only asks this node.
     Quota,
+    /// A transaction of the coordinator.
+    Transaction,
     Job(JobKind),
 }
 
@@ -68,6 +70,7 @@ impl Owner {
         Self::Batch,
         Self::Job(JobKind::Load),
         Self::Quota,
+        Self::Transaction,
     ];
 
     /// The owner of a number. A peer may name one that nobody has.

@@ -4,6 +4,7 @@ use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
 use dunlin_client::{Keyspace, NodeId, Topology};
+use dunlin_node::Node;
 use dunlin_node::admin::{KeyspaceLag, Lags};
 use serde_json::{Map, Value, json};
 
@@ -40,7 +41,15 @@ pub(super) fn print(lags: &Lags, topology: &Topology, output: &mut Output) -> Re
         Some(false) => output.line("replicas do not catch up until `dunlin upgrade finish`")?,
         None => {}
     }
-    let jobs = lags.jobs().into_iter().filter(|(_, it)| *it != (0, 0));
+    let mut jobs = lags.jobs();
+    let [blocked, aborts] = [Node::BLOCKED_KEYS, Node::RECENT_ABORTS]
+        .map(|name| jobs.remove(name).map_or(0, |it| it.1));
+    if blocked + aborts > 0 {
+        output.line(format!(
+            "transactions: {blocked} blocked keys, {aborts} aborts in the last minute"
+        ))?;
+    }
+    let jobs = jobs.into_iter().filter(|(_, it)| *it != (0, 0));
     let jobs: Vec<_> = jobs
         .map(|(name, (running, waiting))| format!("{name} ({running} running, {waiting} waiting)"))
         .collect();

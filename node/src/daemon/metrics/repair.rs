@@ -59,6 +59,16 @@ pub(super) fn write(page: &mut Page, node: &NodeMetrics) {
         node.counters.settled_keys,
     );
     page.counter(
+        "dunlin_transaction_aborts",
+        "Transactions that were aborted by a conflict, and retried by this node",
+        node.counters.transaction_aborts,
+    );
+    page.counter(
+        "dunlin_claim_recoveries",
+        "Claims whose transaction this node has begun to complete or abort for a waiting request",
+        node.counters.claim_recoveries,
+    );
+    page.counter(
         "dunlin_collected_keys",
         "Deleted and expired keys that this node has purged from all their replicas",
         node.counters.collected_keys,

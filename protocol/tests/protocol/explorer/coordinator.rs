@@ -5,9 +5,10 @@ use std::time::Duration;
 
 use dunlin_paxos::{Config, Ending as SerialEnding, Proposer};
 use dunlin_protocol::register::{RegisterReply, RegisterRequest};
+use dunlin_protocol::transaction::{Step as Claiming, Update, to_action};
 use dunlin_protocol::{
     Action, Answer as Reply, Attributes, Condition, Content, Level, Millis, Mutation, OpId,
-    Quorums, Record, ReplicaSet, Tick,
+    Quorums, Record, ReplicaSet, Stamp, Tick,
 };
 use dunlin_quorum::{Read, ReadEffect, ReadEnding, Target, Write, WriteEffect, WriteEnding};
 
@@ -32,6 +33,10 @@ pub(crate) enum Task {
     Write(u32),
     /// An outcome query about the operation with this number.
     Outcome(usize),
+    /// A transaction's claim.
+    Claim,
+    /// Ends the claim with this number. It writes `new` if that claim was answered.
+    Release { of: usize, new: u32 },
     /// A collection of the tombstone.
     Collect,
 }
@@ -58,6 +63,7 @@ impl Task {
                 mutation(new),
             ),
             Self::Outcome(_) => Action::Outcome,
+            Self::Claim | Self::Release { .. } => to_action(&Claiming::Claim { wants_value: true }),
             Self::Read | Self::Collect => Action::Read { value: true },
         }
     }
@@ -67,6 +73,8 @@ impl Task {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Answer {
     Value(u32),
+    /// The claimed value, and the stamp of the claim.
+    Claimed(u32, Stamp),
     Written,
     /// The increment was applied. The sum is unknown if an earlier attempt made it.
     Added(Option<u32>),
@@ -87,6 +95,25 @@ pub(crate) struct Attempt {
     /// The operation that the attempt is about. For an outcome query this is another one.
     pub(crate) subject: OpId,
     pub(crate) is_retry: bool,
+    /// For a release, the id of its claim and the answer to that.
+    pub(crate) claim: Option<(OpId, Option<Answer>)>,
+}
+
+impl Attempt {
+    fn action(&self) -> Action {
+        let (Task::Release { new, .. }, Some((owner, answer))) = (self.task, self.claim) else {
+            return self.task.action();
+        };
+        let update = match answer {
+            Some(Answer::Claimed(_, claim)) => Some(Update {
+                claim,
+                content: content(new),
+                expires_at: Millis::NONE,
+            }),
+            _ => None,
+        };
+        to_action(&Claiming::Release(owner, update))
+    }
 }
 
 /// Settings that are the same for all attempts.
@@ -222,7 +249,7 @@ impl Coordinator {
                 op_id.wall(),
                 terms.broken == Break::SurveyQuorum,
             )),
-            Task::Put(_) | Task::Add(_) | Task::Cas { .. } => {
+            Task::Put(_) | Task::Add(_) | Task::Cas { .. } | Task::Claim | Task::Release { .. } => {
                 propose(&attempt, &terms, is_retry, tick, clock, now)
             }
             Task::Outcome(_) => propose(&attempt, &terms, true, tick, clock, now),
@@ -389,7 +416,13 @@ impl Coordinator {
 
     fn of_serial(&self, ending: &SerialEnding) -> Ending {
         let answer = match ending {
-            SerialEnding::Read { record } => Some(Answer::Value(value_of(record.content.as_ref()))),
+            SerialEnding::Read { record } => Some(match self.attempt.task {
+                Task::Claim => {
+                    Answer::Claimed(value_of(record.content.as_ref()), record.head.stamp)
+                }
+                Task::Release { .. } => Answer::Written,
+                _ => Answer::Value(value_of(record.content.as_ref())),
+            }),
             SerialEnding::Applied { number, .. } if matches!(self.attempt.task, Task::Add(_)) => {
                 Some(Answer::Added(
                     number.and_then(|number| u32::try_from(number).ok()),
@@ -421,7 +454,7 @@ fn propose(
     clock: &mut Clock,
     now: Millis,
 ) -> Machine {
-    let Attempt { task, subject, .. } = *attempt;
+    let subject = attempt.subject;
     let config = Config {
         lineage: terms.lineage_limit,
         times: TIMES,
@@ -429,7 +462,7 @@ fn propose(
     };
     let seed = subject.hlc() ^ now.0;
     let attempt = dunlin_paxos::Attempt {
-        action: task.action(),
+        action: attempt.action(),
         op_id: subject,
         tried,
         need: 0,
@@ -464,6 +497,12 @@ fn of_write(ending: &WriteEnding) -> Finish {
 
 fn of_read(ending: &ReadEnding) -> Finish {
     let answer = match ending {
+        ReadEnding::Found { record, .. }
+            if record.head.is_claimed()
+                && !dunlin_protocol::Canary::ReadIgnoresClaim.is_planted() =>
+        {
+            return Finish::GoSerial { tried: false };
+        }
         ReadEnding::Found { record, .. } => Some(Answer::Value(value_of(record.content.as_ref()))),
         ReadEnding::GoSerial => return Finish::GoSerial { tried: false },
         _ => None,

@@ -23,6 +23,15 @@ pub(crate) struct Entry {
     pub(crate) on_serial_key: bool,
 }
 
+impl Entry {
+    pub(crate) fn answer(&self) -> Option<Answer> {
+        match self.status {
+            Status::Done(answer) => Some(answer),
+            _ => None,
+        }
+    }
+}
+
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Status {
     New,
@@ -84,6 +93,7 @@ pub(crate) fn is_legal(history: &[Entry], every_write_counts: bool) -> bool {
     .extend(State {
         done: left_out,
         value: 0,
+        holder: None,
         newest_plain: Stamp::ZERO,
     })
 }
@@ -94,6 +104,8 @@ pub(crate) fn is_legal(history: &[Entry], every_write_counts: bool) -> bool {
 struct State {
     done: u64,
     value: u32,
+    /// The id of the claim.
+    holder: Option<Stamp>,
     newest_plain: Stamp,
 }
 
@@ -137,6 +149,30 @@ impl Search<'_> {
         let becomes = |value: u32| [Some(State { value, ..*state }), None];
         let only_if = |holds: bool, value: u32| if holds { becomes(value) } else { [None, None] };
         match (entry.task, entry.status) {
+            (Task::Outcome(of), _) => only_if(state.done >> of & 1 == 1, state.value),
+            (Task::Release { of, new }, _) if state.holder == Some(self.history[of].op_id) => {
+                let value = self.history[of].answer().map_or(state.value, |_| new);
+                [
+                    Some(State {
+                        value,
+                        holder: None,
+                        ..*state
+                    }),
+                    None,
+                ]
+            }
+            (Task::Release { .. }, _) => becomes(state.value),
+            _ if state.holder.is_some() => [None, None],
+            (Task::Claim, Status::Done(Answer::Claimed(read, _))) if read != state.value => {
+                [None, None]
+            }
+            (Task::Claim, _) => [
+                Some(State {
+                    holder: Some(entry.op_id),
+                    ..*state
+                }),
+                None,
+            ],
             (Task::Read, Status::Done(Answer::Value(read))) => {
                 only_if(read == state.value, state.value)
             }
@@ -150,7 +186,7 @@ impl Search<'_> {
                 only_if(is_current && expect != state.value, state.value)
             }
             (Task::Cas { expect, new }, _) => only_if(expect == state.value, new),
-            (Task::Outcome(of), _) => only_if(state.done >> of & 1 == 1, state.value),
+
             (Task::Write(value), _) if self.every_write_counts => becomes(value),
             (Task::Write(value), status) => {
                 let newer = entry.op_id > state.newest_plain;

@@ -22,7 +22,7 @@ mod scenario;
 mod schedule;
 mod world;
 
-use dunlin_protocol::Mark;
+use dunlin_protocol::{Canary, Mark};
 
 use linearizability::{Entry, Status};
 use scenario::{Mode, Roles};
@@ -81,6 +81,8 @@ pub(crate) enum Break {
 
 /// Seeds with this bit mix fast and classic rounds.
 const FAST: u64 = 1 << 32;
+/// In seeds with this bit, transactions claim and release keys.
+const CLAIMS: u64 = 1 << 39;
 
 const MODES: [Mode; 7] = [
     Mode::Serial,
@@ -216,6 +218,36 @@ fn broken_rules_of_fast_rounds_are_caught() {
             (1..=SEEDS_UNTIL_CAUGHT).find(|seed| !run(seed | FAST, mode, broken, false).is_legal);
         println!("{broken:?}: caught by seed {caught:?}");
         assert!(caught.is_some(), "{broken:?} was not caught");
+    }
+}
+
+#[test]
+fn every_history_with_claims_has_a_legal_order() {
+    let first = variable("DUNLIN_EXPLORE_SEED").unwrap_or(1) | CLAIMS;
+    let count = variable("DUNLIN_EXPLORE_SEEDS").unwrap_or(SEEDS / 5);
+    for (seed, mode) in (first..first + count).flat_map(|seed| MODES.map(|it| (seed, it))) {
+        let roles = match seed % 9 {
+            0 => Roles::Home,
+            1 => Roles::MovingHome,
+            _ => Roles::Equal,
+        };
+        let seed = seed | (seed % 2 * FAST);
+        if !run_with(seed, mode, roles, Break::Nothing, false).is_legal {
+            report(seed, mode, roles);
+        }
+    }
+}
+
+#[test]
+fn broken_rules_of_claims_are_caught() {
+    for canary in [Canary::ClaimedTombstoneIsFree, Canary::ReadIgnoresClaim] {
+        Canary::plant(Some(canary));
+        let is_caught =
+            |seed: &u64| !run(seed | CLAIMS, Mode::Collect, Break::Nothing, false).is_legal;
+        let caught = (1..=SEEDS_UNTIL_CAUGHT).find(is_caught);
+        Canary::plant(None);
+        println!("{canary:?}: caught by seed {caught:?}");
+        assert_eq!(caught.is_some(), Canary::ARE_BUILT, "{canary:?}");
     }
 }
 

@@ -187,6 +187,28 @@ impl Scenario {
             one_writer: writers <= 1,
         }
     }
+
+    /// Adds clients that claim the key, and then write or delete it with the release.
+    pub(crate) fn add_claims(&mut self, rng: &mut Rng) {
+        for number in 0..=rng.below(2) {
+            let (of, new) = (self.tasks.len(), rng.pick(&[0, 100 + number as u32]));
+            self.tasks.extend([Task::Claim, Task::Release { of, new }]);
+            let steps = [of, of + 1]
+                .map(|op| Step {
+                    op,
+                    is_retry: false,
+                })
+                .into();
+            self.clients.insert(
+                0,
+                Client {
+                    steps,
+                    clock_offset: rng.below(60) as i64 - 30,
+                    merges: true,
+                },
+            );
+        }
+    }
 }
 
 /// Builds a scenario. New operations go to the client that was added last.

@@ -9,7 +9,7 @@ use super::linearizability::{Entry, is_legal};
 use super::rng::Rng;
 use super::scenario::{Mode, Roles, Scenario};
 use super::world::{TIMES, World};
-use super::{Break, FAST};
+use super::{Break, CLAIMS, FAST};
 
 /// The result of a schedule.
 pub(crate) struct Outcome {
@@ -48,7 +48,10 @@ pub(crate) fn run_with(
     traced: bool,
 ) -> Outcome {
     let mut rng = Rng::new(seed);
-    let scenario = Scenario::generate(&mut rng, mode, roles, seed & FAST != 0);
+    let mut scenario = Scenario::generate(&mut rng, mode, roles, seed & FAST != 0);
+    if seed & CLAIMS != 0 {
+        scenario.add_claims(&mut rng);
+    }
     let mut world = World::new(&scenario, broken, traced);
     let mut weather = Weather {
         slow: rng.pick(&[10, 25, 40, 60]),

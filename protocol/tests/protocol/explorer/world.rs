@@ -230,6 +230,12 @@ impl<'a> World<'a> {
             op_id,
             subject: subject_id,
             is_retry: step.is_retry,
+            claim: match task {
+                Task::Release { of, .. } => {
+                    Some((self.history[of].op_id, self.history[of].answer()))
+                }
+                _ => None,
+            },
         };
         self.log(|_| format!("C{client} starts op{} {attempt:?}", step.op));
         let actor = &mut self.actors[client];

@@ -253,8 +253,11 @@ impl Backups {
                 self.journal.fail("a restore brings a lock back".to_owned());
                 continue;
             }
-            // Hashes and appended strings stand for no number.
-            if entry.key.as_bytes().starts_with(b"redis-") {
+            // These values are not from the plan.
+            if ["redis-", "bank-"]
+                .iter()
+                .any(|it| entry.key.as_bytes().starts_with(it.as_bytes()))
+            {
                 continue;
             }
             let value = if entry.has_value() {

@@ -5,6 +5,7 @@ pub(super) mod backups;
 mod batch;
 pub(super) mod call;
 mod deletion;
+mod history;
 pub(super) mod inserts;
 pub(super) mod locks;
 #[cfg(feature = "redis")]
@@ -16,6 +17,7 @@ pub(super) mod s3;
 mod scan;
 mod tap;
 pub(super) mod tenant;
+pub(super) mod transactions;
 pub(super) mod user;
 pub(super) mod watcher;
 pub(super) mod workload;

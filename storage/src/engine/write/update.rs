@@ -114,9 +114,11 @@ impl Engine {
                 assert_eq!(pending, Some(ballot), "a commit finds its pending ballot");
             }
             let mut frame = record.encode(key, &change, stored_at)?;
+            let mut demand = demand(key, &change, head, self.spares_reserve(old));
+            demand.is_exempt |= super::incoming::unblocks(key, &change, head, old);
             let (place, position) = self.log.append(
                 &mut frame.bytes,
-                demand(key, &change, head, self.spares_reserve(old)),
+                demand,
                 &self.backpressure,
                 self.memtable.unflushed_bytes(),
                 &mut wake,

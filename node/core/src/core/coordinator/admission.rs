@@ -109,7 +109,9 @@ impl Coordinator {
         cx: &mut Context<'_>,
     ) -> Result<Duration, Outcome> {
         check_name(operation, cx.placement)?;
-        self.check_capacity(operation)?;
+        if !super::transactions::frees_keys(operation) {
+            self.check_capacity(operation)?;
+        }
         self.observe(operation.seen, cx)?;
         self.observe(operation.op_id, cx)?;
         self.check_age(operation.op_id, cx)?;
@@ -137,7 +139,7 @@ impl Coordinator {
         Err(Outcome::because(Status::Overloaded, message))
     }
 
-    fn check_age(&self, op_id: OpId, cx: &Context<'_>) -> Result<(), Outcome> {
+    pub(super) fn check_age(&self, op_id: OpId, cx: &Context<'_>) -> Result<(), Outcome> {
         let (at, wall) = (op_id.wall(), cx.now.wall);
         if at + self.times.op_lifetime >= wall {
             return Ok(());
@@ -173,7 +175,7 @@ impl Coordinator {
     }
 
     /// Checks the number of conditions of a write, and its sizes.
-    fn check_item(
+    pub(super) fn check_item(
         &self,
         keyspace: &Keyspace,
         operation: &mut Operation,

@@ -5,7 +5,7 @@ use std::time::Duration;
 use dunlin_protocol::message::{PeerReplyBody, PeerRequest, ReplyBody};
 use dunlin_protocol::register::{RegisterReply, RegisterRequest};
 use dunlin_protocol::{
-    Action, Answer, ChunkKey, KeyspaceId, Millis, NodeId, Operation, Outcome, Stamp, Status,
+    Action, Answer, Canary, ChunkKey, KeyspaceId, Millis, NodeId, Operation, Outcome, Stamp, Status,
 };
 use dunlin_quorum::Scope;
 use dunlin_quorum::{ReadEnding, WriteEnding};
@@ -228,7 +228,8 @@ impl Coordinator {
             }
             Ending::Read(ReadEnding::GoSerial) => self.start_serial(number, false, cx),
             Ending::Read(ReadEnding::Found { record, ballot })
-                if record.head.is_expired(flight.operation.op_id.wall())
+                if (record.head.is_expired(flight.operation.op_id.wall())
+                    || record.head.is_claimed() && !Canary::ReadIgnoresClaim.is_planted())
                     && flight.decides_expiry(ballot) =>
             {
                 self.start_serial(number, false, cx);

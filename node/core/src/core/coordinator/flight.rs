@@ -72,6 +72,8 @@ pub(super) struct SerialNotes {
     pub(super) is_from_region: bool,
     /// Whether the replicas could not store its proposal, so that it has read without one.
     pub(super) is_read_only: bool,
+    /// Whether its time ran out while a transaction had claimed the key.
+    pub(super) is_blocked: bool,
     /// The versions that proposals here gave it, each with its sum or length.
     pub(super) numbers: Vec<(Stamp, i64)>,
     /// The regions that answered the proposer that decided it.

@@ -42,6 +42,9 @@ impl Coordinator {
         cx: &mut Context<'_>,
     ) {
         match self.admit(&mut requester, &mut request, cx) {
+            Ok(timeout) if super::transactions::concerns(&request.operation) => {
+                self.begin_transaction(requester, request.operation, timeout, cx)
+            }
             Ok(timeout) if matches!(requester, Requester::Client(_)) => {
                 self.launch_within_quota(requester, request, cx.now.tick + timeout, cx)
             }

@@ -27,6 +27,7 @@ mod scan;
 mod selection;
 mod serial;
 mod spans;
+mod transactions;
 
 pub(crate) use admission::check_name;
 pub(crate) use decoding::Request;
@@ -139,6 +140,7 @@ pub(crate) struct Coordinator {
     acceptors: serial::Acceptors,
     commits: serial::CommitBatches,
     quotas: Quotas,
+    transactions: transactions::Transactions,
     internal_keys: internal_keys::InternalKeys,
     rounds: Rounds,
     /// What keyspaces and keys hold of the capacity for operations and scans.
@@ -164,6 +166,7 @@ impl Coordinator {
             acceptors: serial::Acceptors::default(),
             commits: serial::CommitBatches::default(),
             quotas: Quotas::default(),
+            transactions: Default::default(),
             internal_keys: Default::default(),
             rounds: Rounds::default(),
             shares: Shares::new(config.max_in_flight, config.max_in_flight_bytes),
@@ -183,7 +186,11 @@ impl Coordinator {
                 && matches!(flight.requester, Requester::Client(_) | Requester::Peer(_))
         };
         let flights = self.flights.values().filter(|flight| is_others(flight));
-        flights.count() + self.scans.len() + self.batches.len() + self.quotas.overwrites.len()
+        flights.count()
+            + self.scans.len()
+            + self.batches.len()
+            + self.quotas.overwrites.len()
+            + self.transactions.serving()
     }
 
     /// Size of the keys and values in all operations and scans.
@@ -229,6 +236,7 @@ impl Coordinator {
             .chain(self.serial.iter().map(|(_, key)| key.requests.byte_len()))
             .chain(self.batches.values().map(|batch| batch.bytes))
             .chain((self.quotas.overwrites.values()).map(|it| it.request.operation.byte_len()))
+            .chain(self.transactions.sizes())
             .chain(self.scans.values().map(ScanFlight::byte_len));
         let bytes: usize = bytes.sum();
         debug_assert_eq!(self.in_flight_bytes, bytes, "all that is held is counted");

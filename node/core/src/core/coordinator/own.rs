@@ -30,6 +30,8 @@ pub(crate) enum Route {
     Serial,
     /// By a proposer of this node that takes no shortcut, and so settles the key.
     Settle,
+    /// By the proposer of its key, for a transaction that this node has admitted.
+    Step,
 }
 
 impl Coordinator {

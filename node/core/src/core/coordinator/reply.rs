@@ -4,7 +4,8 @@ use dunlin_paxos::Ending as SerialEnding;
 use dunlin_protocol::message::{ClientReply, PeerReply, PeerReplyBody, ReplyBody};
 use dunlin_protocol::register::RecordView;
 use dunlin_protocol::{
-    Action, Counts, Failure, KeyspaceId, Millis, Operation, Outcome, Status, Tick, WHOLE_LEN,
+    Action, Content, Counts, Failure, KeyspaceId, Millis, Operation, Outcome, Status, Tick,
+    WHOLE_LEN, transaction,
 };
 use dunlin_quorum::{ReadEnding, WriteEnding};
 
@@ -122,6 +123,10 @@ pub(super) fn of_read(ending: ReadEnding, operation: &Operation) -> Outcome {
 /// if the proposer gave up.
 pub(super) fn of_serial(ending: SerialEnding, operation: &Operation, in_doubt: bool) -> Outcome {
     match ending {
+        SerialEnding::Read { record } if operation.action.is_write() => Outcome {
+            content: Some(Content::value(transaction::encode(&record))),
+            ..Outcome::of(Status::Ok)
+        },
         // The proposer has decided what has expired. A later clock could contradict it.
         SerialEnding::Read { record } => found(record, operation, Millis::NONE),
         SerialEnding::Applied {

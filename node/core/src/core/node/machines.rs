@@ -104,7 +104,7 @@ impl Machines {
     ) {
         cx.peers.avoidance.replied(from, id.0, &body, cx.now.tick);
         let asked = match id.owner() {
-            Owner::Nobody | Owner::Gossip | Owner::Quota => None,
+            Owner::Nobody | Owner::Gossip | Owner::Quota | Owner::Transaction => None,
             Owner::Operation | Owner::Proposer => self.coordinator.asked_for_key(id),
             Owner::Scan => self.coordinator.asked_for_scan(id),
             Owner::Batch => self.coordinator.asked_for_batch(id),
@@ -143,6 +143,7 @@ impl Machines {
                 Owner::Operation => self.coordinator.flight_timeout(number, cx),
                 Owner::Proposer => self.coordinator.serial_timeout(number, cx),
                 Owner::Scan => self.coordinator.scan_timeout(number, cx),
+                Owner::Transaction => self.coordinator.transaction_timeout(number, cx),
                 Owner::Batch => self.coordinator.batch_timeout(number, cx),
                 Owner::Job(kind) => {
                     self.with_jobs(cx, |jobs, cx| jobs.get(kind).handle_timeout(number, cx));
@@ -157,7 +158,7 @@ impl Machines {
         self.drain_outcomes(cx);
         while let Some((id, reply)) = cx.dispatch.pop_reply() {
             match id.owner() {
-                Owner::Nobody | Owner::Gossip => {}
+                Owner::Nobody | Owner::Gossip | Owner::Transaction => {}
                 Owner::Operation | Owner::Proposer => self.coordinator.replica_reply(id, reply, cx),
                 Owner::Scan => self.coordinator.scan_reply(id, reply, cx),
                 Owner::Quota => self.coordinator.internal_keys_reply(id, reply, cx),
@@ -173,6 +174,10 @@ impl Machines {
     /// Gives the jobs what the coordinator has left for them: outcomes, and chunks for far regions.
     fn drain_outcomes(&mut self, cx: &mut Context<'_>) {
         while let Some((id, outcome)) = cx.dispatch.pop_outcome() {
+            if id.owner() == Owner::Transaction {
+                self.coordinator.step_outcome(id, *outcome, cx);
+                continue;
+            }
             self.coordinator
                 .job_turns
                 .finish(id, outcome.status, cx.now.tick);
@@ -203,6 +208,7 @@ impl Machines {
     /// Does what the jobs do once a second.
     pub(super) fn handle_round(&mut self, cx: &mut Context<'_>) {
         cx.peers.forget_resting();
+        self.coordinator.age_aborts();
         cx.replica.take_inventory(cx.placement);
         self.with_jobs(cx, |jobs, cx| {
             jobs.topology.begin_round(cx);

@@ -109,8 +109,26 @@ impl Node {
         let mut jobs = self.machines.jobs.statuses();
         jobs.push(self.healing.status());
         jobs.extend(self.damage_jobs());
+        let (running, waiting) = self.machines.coordinator.transactions_and_blocked_keys();
+        let aborts = self.machines.coordinator.recent_aborts();
+        let own = [
+            ("transactions", running, 0),
+            (Self::BLOCKED_KEYS, 0, waiting),
+            (Self::RECENT_ABORTS, 0, aborts),
+        ];
+        let own = own.map(|(name, running, waiting)| JobStatus {
+            name,
+            running,
+            waiting,
+        });
+        jobs.extend(own.into_iter().filter(|it| it.running + it.waiting > 0));
         jobs
     }
+
+    /// The job that counts the keys on which operations wait for a transaction.
+    pub const BLOCKED_KEYS: &str = "blocked-keys";
+    /// The job that counts the tries of transactions that were aborted in the last minute.
+    pub const RECENT_ABORTS: &str = "recent-aborts";
 
     /// Returns what is worth watching.
     pub fn metrics(&self, now: Now) -> NodeMetrics {

@@ -347,7 +347,7 @@ fn show(
     let is_large = register.record.as_ref().is_some_and(|held| {
         held.head.chunked_len.is_some() || held.place.frame_len() as usize > Batch::MAX_ITEM_BYTES
     });
-    if is_undecided || is_large {
+    if is_undecided || is_large || register.head().is_claimed() {
         return Ok(KeyReply::Declined);
     }
     let head = KeyHead::new(&register.head(), register.ballot);

@@ -313,7 +313,8 @@ impl Reading<'_> {
             match register.survey(at, at, times) {
                 _ if Canary::SweepSkipsStubs.is_planted() && head.is_stub() => {}
                 Survey::Collectable { .. } => page.collectable.extend(Key::new(key)),
-                _ if is_undecided => page.undecided.extend(Key::new(key)),
+                // Settling an old claim begins its recovery.
+                _ if is_undecided || head.is_claimed() => page.undecided.extend(Key::new(key)),
                 _ => {}
             }
         }

@@ -24,6 +24,7 @@ impl World {
         }
         self.spread();
         self.become_equal();
+        self.release_all();
         self.forget_all();
         let level = if self.placement.is_off {
             Consistency::EachQuorum
@@ -37,7 +38,7 @@ impl World {
     }
 
     /// Lets all tasks run to their end.
-    fn calm(&mut self) {
+    pub(super) fn calm(&mut self) {
         self.flow(|_| true);
         while let Some(task) = self.tasks.iter().rposition(|task| task.work.is_some()) {
             self.time_out(task);

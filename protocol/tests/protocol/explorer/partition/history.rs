@@ -102,7 +102,7 @@ impl History {
     /// Checks that a replica holds no refused write, which would take effect if it survived alone.
     pub(super) fn hold(&mut self, register: &Register<usize>) {
         let pending = register.pending.map(|(_, it)| it.head);
-        let written = pending.filter(|it| !it.op_id.is_zero());
+        let written = pending.filter(|it| !it.op_id.is_zero() && !it.is_claimed());
         self.accepted
             .extend(written.map(|it| (it.version, it.op_id)));
         let mut held = pending
@@ -115,7 +115,22 @@ impl History {
 
     /// Returns the write whose content a record has. One that rules an operation out names none.
     pub(super) fn write_of(&self, head: &RecordHead) -> OpId {
-        *self.accepted.get(&head.version).unwrap_or(&head.op_id)
+        // A claim and its release keep the version, which for a plain write is its id.
+        let plain = self
+            .writes
+            .iter()
+            .find(|it| it.op_id == head.version)
+            .map(|it| it.op_id);
+        let own = if head.is_claimed() {
+            OpId::ZERO
+        } else {
+            head.op_id
+        };
+        self.accepted
+            .get(&head.version)
+            .copied()
+            .or(plain)
+            .unwrap_or(own)
     }
 
     /// Voids the acknowledgments of all writes but these, and what reads have seen.

@@ -15,6 +15,7 @@
 //! and `failover.rs` gives up a region that keeps running.
 
 mod catch_up;
+mod claims;
 mod ending;
 mod failover;
 mod history;
@@ -135,6 +136,8 @@ enum Violation {
     Refusal,
     /// A replica holds a write that an old home took after its failover.
     Returned,
+    /// A claim has ended without its release.
+    Claim,
 }
 
 /// How many schedules CI runs.

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use dunlin_paxos::{Attempt, Config, Context, Ending, Proposer};
 use dunlin_protocol::register::{RegisterReply, RegisterRequest};
+use dunlin_protocol::transaction::{Step, to_action};
 use dunlin_protocol::{
     Action, Answer, Attributes, Condition, Consistency, Content, Level, Millis, Mutation, Now,
     OpId, Quorums, Record, RecordHead, ReplicaSet, Stamp, Tick,
@@ -29,6 +30,9 @@ pub(super) enum Does {
     Lease(Duration),
     Delete,
     Get,
+    Claim,
+    /// Ends the claim of this transaction, and keeps the value.
+    Release(OpId),
     /// Settles the key, for the task with this number or for nobody.
     Settle(Option<usize>),
 }
@@ -44,7 +48,7 @@ impl Does {
             Self::Put | Self::Create => Some(put(Duration::ZERO)),
             Self::Lease(ttl) => Some(put(ttl)),
             Self::Delete => Some(Mutation::Delete),
-            Self::Get | Self::Settle(_) => None,
+            Self::Get | Self::Settle(_) | Self::Claim | Self::Release(_) => None,
         }
     }
 }
@@ -261,7 +265,11 @@ impl World {
             conditions: Vec::from_iter((it.does == Does::Create).then_some(Condition::Absent)),
             mutation,
         };
-        let read = Action::Read { value: true };
+        let read = match it.does {
+            Does::Claim => to_action(&Step::Claim { wants_value: true }),
+            Does::Release(owner) => to_action(&Step::Release(owner, None)),
+            _ => Action::Read { value: true },
+        };
         let proposes = matches!(it.does, Does::Settle(_)) && self.keeps(Rule::SettleProposes);
         let need = match it.target.scope {
             _ if proposes => usize::MAX,
@@ -444,7 +452,10 @@ impl World {
         self.log(format_args!("{seen:?} of {head:?}"));
         match it.target.scope {
             Scope::Within(_) => self.meet(Case::LocalRead),
-            _ => self.history.read(seen, head),
+            _ => {
+                self.history.read(seen, head);
+                self.check_claims(it.key, it.began, head);
+            }
         }
         if it.consistency == Consistency::LocalQuorum {
             let Task {

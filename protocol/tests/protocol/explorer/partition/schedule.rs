@@ -27,6 +27,7 @@ struct Schedule {
     has_blocks: bool,
     has_losses: bool,
     has_failovers: bool,
+    has_claims: bool,
     /// The replicas that the last failover has given up, until they are restored.
     suspended: ReplicaSet,
     /// Percent of the messages.
@@ -75,6 +76,7 @@ impl Schedule {
             has_blocks: seed & BLOCKS != 0,
             has_losses: seed & LOSSES != 0,
             has_failovers: seed & FAILOVERS != 0,
+            has_claims: seed & super::super::CLAIMS != 0,
             suspended: ReplicaSet::EMPTY,
             lost: rng.pick(&[2, 10, 20]),
             slow: rng.pick(&[0, 5, 15]),
@@ -291,6 +293,12 @@ impl Schedule {
     }
 
     fn write(&mut self, world: &mut World, node: usize, key: usize) {
+        if self.has_claims && self.rng.chance(50) {
+            if !(self.rng.chance(60) && world.release(node, key)) {
+                world.start(node, key, Does::Claim, Level::Serial);
+            }
+            return;
+        }
         if self.has_losses && self.rng.chance(30) {
             world.start(node, key, Does::Create, Level::Serial);
             return;

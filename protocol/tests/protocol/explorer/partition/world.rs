@@ -111,6 +111,8 @@ pub(super) enum Case {
     RestoredEarly,
     /// Only half of a changing region had copied at FINISH.
     FinishedWithHalf,
+    /// A tombstone stayed claimed for longer than `grace`.
+    AgedClaimOfTombstone,
 }
 
 impl Case {
@@ -144,6 +146,7 @@ pub(super) struct World {
     pub(super) copied: ReplicaSet,
     /// The replicas that the last failover of a quorum has kept.
     pub(super) survivors: ReplicaSet,
+    pub(super) claims: super::claims::Claims,
     pub(super) nodes: Vec<Node>,
     pub(super) tasks: Vec<Task>,
     pub(super) messages: Vec<Message>,
@@ -172,6 +175,7 @@ impl World {
             replicas: None,
             copied: ReplicaSet::EMPTY,
             survivors: ReplicaSet::EMPTY,
+            claims: Default::default(),
             nodes: (0..nodes).map(node).collect(),
             tasks: Vec::new(),
             messages: Vec::new(),

@@ -10,9 +10,9 @@ use std::sync::Arc;
 use dunlin_client::Client;
 use dunlin_redis::{Caller, Config, Service};
 
-use self::model::{Command, Operation, Register, Value};
+use self::model::{Command, Register, Value};
+use super::history::History;
 use crate::random::Random;
-use crate::search::{Finding, Interval, search};
 use crate::trial::invariant::Invariant;
 use crate::trial::journal::Journal;
 use crate::trial::part::Part;
@@ -21,7 +21,6 @@ const CONNECTIONS: usize = 4;
 /// A key is retired after this many commands. That keeps its search short, and no later write hides
 /// what faults do to it.
 const COMMANDS_PER_KEY: usize = 40;
-const SEARCH_STEPS: u64 = 1_000_000;
 
 pub(in crate::trial) struct Callers {
     journal: Rc<Journal>,
@@ -30,9 +29,7 @@ pub(in crate::trial) struct Callers {
     /// Each front end is configured anew when the keyspace gets another name.
     services: RefCell<BTreeMap<(usize, String), Arc<Service>>>,
     /// The history of each key of the round. The last two keys are in use.
-    keys: RefCell<Vec<Vec<Interval<Operation>>>>,
-    /// The commands that were answered as not applied, by key.
-    refused: RefCell<BTreeMap<usize, Vec<Interval<Operation>>>>,
+    keys: RefCell<Vec<History<Command, String>>>,
 }
 
 impl Callers {
@@ -51,12 +48,11 @@ impl Callers {
             clients,
             services: RefCell::default(),
             keys: RefCell::default(),
-            refused: RefCell::default(),
         }))
     }
 
     pub(in crate::trial) async fn work(self: Rc<Self>, random: Random) {
-        self.keys.replace(vec![Vec::new(); 2]);
+        self.keys.replace(vec![History::new(), History::new()]);
         let call = |number| {
             tokio::task::spawn_local(
                 self.clone()
@@ -85,7 +81,12 @@ impl Callers {
             self.journal.insist("read through Redis", read).await;
         }
         for (key, history) in self.keys.take().into_iter().enumerate() {
-            self.judge(key, history);
+            history.judge(
+                &self.journal,
+                (Register, Value::Missing),
+                &self.name_of(key),
+                Invariant::Linearizable,
+            );
         }
     }
 
@@ -127,7 +128,7 @@ impl Callers {
     fn pick_key(&self, random: &mut Random) -> usize {
         let mut keys = self.keys.borrow_mut();
         if keys[keys.len() - 2].len() >= COMMANDS_PER_KEY {
-            keys.push(Vec::new());
+            keys.push(History::new());
         }
         keys.len() - random.weighted(&[(1, 1), (3, 2)])
     }
@@ -167,67 +168,16 @@ impl Callers {
             .remark(|| format!("Redis answers {lines:?} with {replies:?}"));
         for ((key, command), reply) in commands.iter().zip(&replies) {
             let Some(operation) = command.answered(reply) else {
-                let mut refused = self.refused.borrow_mut();
-                refused.entry(*key).or_default().push(Interval {
-                    operation: (*command, None),
-                    invoked_at,
-                    returned_at: Some(returned_at),
-                    is_certain: false,
-                });
+                self.keys.borrow_mut()[*key].note_refusal(*command, (invoked_at, returned_at));
                 continue;
             };
             let is_certain = operation.1.is_some();
-            let returned_at = is_certain.then_some(returned_at);
-            self.keys.borrow_mut()[*key].push(Interval {
-                operation,
-                invoked_at,
-                returned_at,
-                is_certain,
-            });
+            self.keys.borrow_mut()[*key].note(operation, (invoked_at, returned_at));
             if is_certain && self.journal.is_busy.get() {
                 self.journal.act(Part::Redis);
             }
         }
         replies
-    }
-
-    /// Judges a history up to the first loss that an operator has accepted.
-    fn judge(&self, key: usize, mut history: Vec<Interval<Operation>>) {
-        let mut facts = self.journal.facts.borrow_mut();
-        let first = history.iter().map(|it| it.invoked_at).min();
-        let losses = facts.upheavals.iter().filter(|it| Some(it.end.0) >= first);
-        let end = losses.map(|it| it.start.0).min().unwrap_or(u64::MAX);
-        // A refusal after the recovery describes the survivors. The lost nodes may have applied it.
-        let resumed = facts.resumptions.iter().find(|it| it.0 >= end);
-        let resumed = Some(resumed.map_or(u64::MAX, |it| it.0));
-        let refused = self.refused.borrow_mut().remove(&key).into_iter().flatten();
-        history.extend(refused.filter(|it| it.returned_at >= resumed));
-        history.retain(|it| it.invoked_at < end);
-        for open in history.iter_mut().filter(|it| it.returned_at >= Some(end)) {
-            (open.operation.1, open.returned_at, open.is_certain) = (None, None, false);
-        }
-        facts.searches += 1;
-        match search(&Register, Value::Missing, &history, &mut { SEARCH_STEPS }) {
-            Finding::Legal => {}
-            Finding::Undecided => facts.undecided += 1,
-            Finding::Illegal(at) => {
-                let show = |it: &Interval<_>| {
-                    format!(
-                        "\n  {}..{:?} {:?}",
-                        it.invoked_at, it.returned_at, it.operation
-                    )
-                };
-                let (name, all) = (
-                    self.name_of(key),
-                    String::from_iter(history.iter().map(show)),
-                );
-                let how = format!(
-                    "nothing explains this reply about {name}:{}\nin{all}",
-                    show(&history[at])
-                );
-                self.journal.fail(Invariant::Linearizable.broken(how));
-            }
-        }
     }
 }
 

@@ -149,7 +149,7 @@ impl Coordinator {
             Requester::Client(_) | Requester::Scan { .. } | Requester::Quota(_) => true,
             // It stays in the region to which it goes, and so never comes back.
             Requester::Peer(_) => flight.serial.is_from_region && !near().contains(first),
-            Requester::Job(..) => false,
+            Requester::Job(_, route) => route == super::Route::Step,
         };
         (may_leave && list.nodes[first] != self.me && flight.handed_to.len() < MOST_HAND_OVERS)
             .then_some(first)

@@ -29,7 +29,7 @@ impl Coordinator {
         let bytes = operation.byte_len();
         let is_full = serial.operations >= self.config.max_queued
             || !fits(serial.operation_bytes, bytes, self.config.max_queued_bytes);
-        if is_full {
+        if is_full && !crate::core::coordinator::transactions::frees_keys(operation) {
             let in_doubt = tried && operation.action.is_write() && !flight.is_clean_retry(cx);
             let outcome = reply::queue_full(in_doubt);
             self.answer(number, outcome, cx);
@@ -164,6 +164,9 @@ impl Coordinator {
         key: u64,
         cx: &mut Context<'_>,
     ) {
+        if let Some((flight, serial)) = self.flights.get_mut(&number).zip(self.serial.get(key)) {
+            flight.serial.is_blocked = serial.proposer.is_blocked();
+        }
         self.with_proposer(key, cx, |proposer, _| proposer.give_up(number));
     }
 
@@ -182,6 +185,11 @@ impl Coordinator {
             clock: cx.clock,
         };
         act(&mut serial.proposer, &mut times);
+        let requests = &serial.requests;
+        let abandoned = serial
+            .proposer
+            .take_abandoned()
+            .map(|it| (requests.keyspace, requests.key.clone(), it));
         for replica in serial.proposer.take_overdue().iter() {
             self.acceptors
                 .note_failure(serial.requests.list.nodes[replica]);
@@ -239,6 +247,9 @@ impl Coordinator {
         }
         self.set_serial_timer(key, cx);
         self.yield_key(key, cx);
+        if let Some(claim) = abandoned {
+            self.recover_claim(claim, cx);
+        }
     }
 
     /// Answers an operation that its proposer has ended.
@@ -271,6 +282,10 @@ impl Coordinator {
         let in_doubt = in_doubt && !continues && !is_refusal;
         let mut outcome = reply::of_serial(ending, &flight.operation, in_doubt);
         outcome.seen = outcome.seen.max(serial.proposer.highest_seen());
+        if flight.serial.is_blocked && confirmed == 0 {
+            outcome.message =
+                "a transaction has claimed the key, and did not end in time".to_owned();
+        }
         if confirmed > 0 {
             outcome.counts.got = u8::try_from(confirmed).unwrap_or(u8::MAX);
         }

@@ -1,0 +1,336 @@
+//! Admits transactions, and has proposers take their steps (docs/protocol.md 2.13).
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::time::Duration;
+
+use dunlin_paxos::{Transaction, TransactionEffect as Effect};
+use dunlin_protocol::transaction::{self, Item, Step};
+use dunlin_protocol::{
+    Action, Key, KeyspaceId, Level, Millis, Mutation, OpId, Operation, Outcome, RequestOptions,
+    Size, Stamp, Status, Tick, Version,
+};
+
+use super::admission::{check_name, keyspace_of};
+use super::drive::SOONEST;
+use super::own::own_request;
+use super::{Context, Coordinator, Owner, RequestId, Requester, Route};
+
+/// How long a transaction keeps releasing keys after its client's time is over. Waiters and the
+/// replicas of its decision do the rest.
+const LINGER: Duration = Duration::from_secs(5);
+const FIRST_BACKOFF: Duration = Duration::from_millis(20);
+
+/// A key, and the try that has claimed it.
+type Claim = (KeyspaceId, Key, OpId);
+
+#[derive(Default)]
+pub(super) struct Transactions {
+    running: BTreeMap<u64, Box<Running>>,
+    recovering: BTreeSet<Claim>,
+    /// The number of aborts in each of the last seconds, the latest first.
+    aborts: VecDeque<usize>,
+}
+
+struct Running {
+    machine: Transaction,
+    keyspace: KeyspaceId,
+    /// The client and its request, until it is answered.
+    client: Option<(Requester, Operation)>,
+    recovers: Option<Claim>,
+    deadline: Tick,
+    retry_at: Option<Tick>,
+    backoff: Duration,
+    timer: Tick,
+    /// The highest stamp that its steps have seen.
+    seen: Stamp,
+    /// What it counts towards the bytes in flight.
+    bytes: usize,
+}
+
+impl Transactions {
+    pub(super) fn serving(&self) -> usize {
+        self.running
+            .values()
+            .filter(|it| it.client.is_some())
+            .count()
+    }
+
+    pub(super) fn sizes(&self) -> impl Iterator<Item = usize> {
+        self.running.values().map(|it| it.bytes)
+    }
+}
+
+/// Whether a client's operation is a transaction or its outcome query, or imitates a step.
+#[inline]
+pub(super) fn concerns(operation: &Operation) -> bool {
+    !matches!(operation.action, Action::Read { .. })
+        && (transaction::decided_by(operation.key.as_bytes()).is_some()
+            || transaction::from_action::<Step>(&operation.action).is_some())
+}
+
+/// Whether an operation is a step that others may wait for, and so bypasses queue limits.
+pub(super) fn frees_keys(operation: &Operation) -> bool {
+    matches!(
+        transaction::from_action(&operation.action),
+        Some(Step::Decide { .. } | Step::Release(..))
+    )
+}
+
+impl Coordinator {
+    /// Starts an admitted operation that [`concerns`] a transaction.
+    pub(super) fn begin_transaction(
+        &mut self,
+        requester: Requester,
+        operation: Operation,
+        timeout: Duration,
+        cx: &mut Context<'_>,
+    ) {
+        match self.admit_transaction(&operation, cx) {
+            Ok(machine) => {
+                let mut running = Running::new(machine, operation.keyspace, cx.now.tick + timeout);
+                running.client = Some((requester, operation));
+                self.drive_transaction(cx.dispatch.allocate(Owner::Transaction), running, cx);
+            }
+            Err(refusal) => self.deliver(requester, refusal, cx),
+        }
+    }
+
+    fn admit_transaction(
+        &mut self,
+        operation: &Operation,
+        cx: &mut Context<'_>,
+    ) -> Result<Transaction, Outcome> {
+        let reserved =
+            || Outcome::because(Status::InvalidArgument, "this is reserved for transactions");
+        let id = transaction::decided_by(operation.key.as_bytes());
+        let id = id
+            .filter(|it| operation.keyspace != KeyspaceId::SYSTEM && !it.is_successor())
+            .ok_or_else(reserved)?;
+        if !cx.has_version(Version::TRANSACTIONS) {
+            return Err(Outcome::because(
+                Status::NotReady,
+                "transactions need `dunlin upgrade finish`",
+            ));
+        }
+        self.check_age(id, cx)?;
+        if id.wall() > Millis(cx.clock.hlc() >> 16).max(cx.now.wall) + self.times.redraw_window {
+            return Err(Outcome::because(
+                Status::ClockSkew,
+                "the transaction's id lies ahead of the cluster's time",
+            ));
+        }
+        if operation.action == Action::Outcome {
+            return Ok(Transaction::query(id, &self.times));
+        }
+        let request = transaction::payload(&operation.action).ok_or_else(reserved)?;
+        let mut items: Vec<Item> =
+            transaction::from_action(&operation.action).ok_or_else(reserved)?;
+        transaction::check(&items, request.len())?;
+        let keyspace = keyspace_of(operation.keyspace, cx.placement.topology())?;
+        let mut single = operation.clone();
+        for item in &mut items {
+            let mutation = item.mutation.clone().unwrap_or(Mutation::Delete);
+            single.action = Action::Write {
+                conditions: item.conditions.clone(),
+                mutation,
+            };
+            self.check_item(keyspace, &mut single, cx)?;
+            if let (Some(own), Action::Write { mutation, .. }) =
+                (&mut item.mutation, &single.action)
+            {
+                own.clone_from(mutation);
+            }
+        }
+        // A transaction may have more keys than the quota allows at once, so only the first must fit.
+        self.take_request(keyspace.id, cx)?;
+        self.charge(keyspace.id, items.len() as u32 - 1, cx);
+        Ok(Transaction::run(id, &self.times, items, request))
+    }
+
+    /// X7: completes or aborts the try that holds a claim, unless this node is at it already.
+    pub(super) fn recover_claim(&mut self, claim: Claim, cx: &mut Context<'_>) {
+        if self.transactions.recovering.insert(claim.clone()) {
+            cx.counters.claim_recoveries += 1;
+            let machine = Transaction::recover(claim.2, &self.times, claim.1.clone());
+            let mut running = Running::new(machine, claim.0, cx.now.tick);
+            running.recovers = Some(claim);
+            self.drive_transaction(cx.dispatch.allocate(Owner::Transaction), running, cx);
+        }
+    }
+
+    pub(crate) fn step_outcome(&mut self, id: RequestId, outcome: Outcome, cx: &mut Context<'_>) {
+        if let Some(mut running) = self.transactions.running.remove(&id.number()) {
+            running.seen = running.seen.max(outcome.seen);
+            let record = transaction::decode(outcome.content.as_ref());
+            running.machine.handle(id.slot(), record.ok_or(outcome));
+            self.drive_transaction(id.number(), running, cx);
+        }
+    }
+
+    pub(crate) fn transaction_timeout(&mut self, number: u64, cx: &mut Context<'_>) {
+        let Some(mut running) = self.transactions.running.remove(&number) else {
+            return;
+        };
+        if running.deadline <= cx.now.tick {
+            let mut late = Outcome::because(
+                Status::Unavailable,
+                "the transaction did not get all its keys in time",
+            );
+            // This tells the client to allow more time.
+            (late.counts.need, late.counts.alive) = (1, 1);
+            running.machine.give_up(late);
+        }
+        if running.retry_at.take_if(|at| *at <= cx.now.tick).is_some() {
+            running.machine.retry();
+        }
+        self.drive_transaction(number, running, cx);
+    }
+
+    fn drive_transaction(&mut self, number: u64, mut running: Box<Running>, cx: &mut Context<'_>) {
+        let now = cx.now.tick;
+        while let Some(effect) = running.machine.poll() {
+            match effect {
+                Effect::Step {
+                    slot,
+                    key,
+                    step,
+                    op_id,
+                } => self.take_step(
+                    RequestId::new(number, slot),
+                    &running,
+                    (key, step),
+                    op_id,
+                    cx,
+                ),
+                Effect::Permit(growth) => {
+                    let permitted = running
+                        .client
+                        .as_ref()
+                        .map_or(Ok(()), |it| self.check_commit(&it.1, growth, cx));
+                    running.machine.permit(permitted, cx.now.wall);
+                }
+                Effect::BackOff => {
+                    running.retry_at = Some(now + running.backoff);
+                    running.backoff = (2 * running.backoff).min(LINGER / 10);
+                }
+                Effect::Reply(mut outcome) => {
+                    (outcome.seen, outcome.receipt) = (running.seen, None);
+                    running.deadline = running.deadline.min(now);
+                    if let Some((requester, _)) = running.client.take() {
+                        self.deliver(requester, outcome, cx);
+                    }
+                }
+                _ => {
+                    cx.counters.transaction_aborts += 1;
+                    self.transactions
+                        .aborts
+                        .iter_mut()
+                        .take(1)
+                        .for_each(|it| *it += 1);
+                }
+            }
+        }
+        cx.dispatch.cancel_timer(running.timer, number);
+        self.in_flight_bytes -= running.bytes;
+        let end = running.deadline + LINGER * u32::from(running.client.is_none());
+        if running.machine.is_done() || end <= now && running.client.is_none() {
+            running
+                .recovers
+                .inspect(|it| _ = self.transactions.recovering.remove(it));
+            return;
+        }
+        running.bytes =
+            running.machine.byte_len() + running.client.as_ref().map_or(0, |it| it.1.byte_len());
+        self.in_flight_bytes += running.bytes;
+        running.timer = running
+            .retry_at
+            .map_or(end, |at| at.min(end))
+            .max(now + SOONEST);
+        cx.dispatch.set_timer(running.timer, number);
+        self.transactions.running.insert(number, running);
+    }
+
+    /// The claims have made this node learn of every rename that ended before them.
+    fn check_commit(
+        &mut self,
+        operation: &Operation,
+        growth: Size,
+        cx: &mut Context<'_>,
+    ) -> Result<(), Outcome> {
+        check_name(operation, cx.placement)?;
+        let keyspace = keyspace_of(operation.keyspace, cx.placement.topology())?;
+        let exceeded = self.exceeded_quota(keyspace, growth, cx);
+        exceeded.map_or(Ok(()), |why| {
+            Err(Outcome::because(Status::KeyspaceFull, why))
+        })
+    }
+
+    fn take_step(
+        &mut self,
+        id: RequestId,
+        of: &Running,
+        (key, step): (Key, Step),
+        op_id: Option<OpId>,
+        cx: &mut Context<'_>,
+    ) {
+        let requester = Requester::Job(id, Route::Step);
+        // A step enters no lineage, so its id need not be unique.
+        let op_id = op_id.unwrap_or(Stamp::new(cx.now.wall, 0, 0));
+        let timeout = match step {
+            Step::Claim { .. } => of.deadline.since(cx.now.tick),
+            Step::Decide { .. } | Step::Release(..) => LINGER,
+        };
+        let (options, action) = (
+            RequestOptions::at(Level::Serial),
+            transaction::to_action(&step),
+        );
+        let mut request = own_request(of.keyspace, key, options, op_id, action, timeout, cx);
+        request.operation.seen = of.client.as_ref().map_or(Stamp::ZERO, |it| it.1.seen);
+        self.launch(requester, request, cx.now.tick + timeout, cx);
+    }
+
+    /// The number of transactions in flight, and of keys on which operations wait for one.
+    pub(crate) fn transactions_and_blocked_keys(&self) -> (usize, usize) {
+        let proposers = self.flights.values().filter_map(|it| match it.machine {
+            super::machine::Machine::Proposed(key) => Some(key),
+            _ => None,
+        });
+        let blocked = proposers.filter(|it| {
+            self.serial
+                .get(*it)
+                .is_some_and(|it| it.proposer.is_blocked())
+        });
+        (
+            self.transactions.running.len(),
+            BTreeSet::from_iter(blocked).len(),
+        )
+    }
+
+    /// The number of aborts in the last minute.
+    pub(crate) fn recent_aborts(&self) -> usize {
+        self.transactions.aborts.iter().sum()
+    }
+
+    /// Call this every second.
+    pub(crate) fn age_aborts(&mut self) {
+        self.transactions.aborts.truncate(59);
+        self.transactions.aborts.push_front(0);
+    }
+}
+
+impl Running {
+    fn new(machine: Transaction, keyspace: KeyspaceId, deadline: Tick) -> Box<Self> {
+        Box::new(Self {
+            machine,
+            keyspace,
+            client: None,
+            recovers: None,
+            deadline,
+            retry_at: None,
+            backoff: FIRST_BACKOFF,
+            timer: Tick::NEVER,
+            seen: Stamp::ZERO,
+            bytes: 0,
+        })
+    }
+}

@@ -1,0 +1,431 @@
+//! `Transaction`: claims keys, decides, and releases them (docs/protocol.md 2.13).
+
+use std::collections::{BTreeMap, VecDeque};
+use std::time::Duration;
+
+use dunlin_protocol::register::RecordView;
+use dunlin_protocol::transaction::{
+    Decision, Item, ItemOutcome, MAX_BYTES, Step, Update, decision_key, decode, encode, next_try,
+};
+use dunlin_protocol::{
+    Canary, Condition, Content, Key, Millis, Mutation, OpId, Outcome, Size, Stamp, Status, Times,
+};
+
+use crate::judge::evaluate;
+
+/// X8: when a decision with writes expires, which makes its replicas complete it.
+const COMPLETED_AFTER: Duration = Duration::from_secs(5);
+
+/// What a transaction asks its driver to do.
+#[derive(Debug)]
+#[non_exhaustive]
+pub enum TransactionEffect {
+    /// Have a key's proposer take a step, and [hand back](Transaction::handle) the result.
+    Step {
+        /// The number to hand back.
+        slot: u16,
+        /// The key.
+        key: Key,
+        /// The step.
+        step: Step,
+        /// The id that sets its deadline, or `None` for a new one.
+        op_id: Option<OpId>,
+    },
+    /// [Permit](Transaction::permit) a commit that grows the keyspace by so much, or refuse it.
+    Permit(Size),
+    /// Call [`retry`](Transaction::retry) after a backoff.
+    BackOff,
+    /// A try was aborted, and the next one begins.
+    Aborted,
+    /// Answer the client. This comes at most once.
+    Reply(Outcome),
+}
+
+#[derive(Debug)]
+enum Goal {
+    /// To run these items, which have this hash.
+    Run(Vec<Item>, u64),
+    /// To tell the outcome.
+    Query,
+    /// X7: only to free keys.
+    Recover,
+}
+
+#[derive(Debug)]
+enum Phase {
+    Claiming,
+    Deciding,
+    /// The stored decision, unless it has expired, and its stamp.
+    Releasing(Option<Decision>, Stamp),
+    /// X6: removes the writes from the decision.
+    Stripping,
+    Done,
+}
+
+/// One attempt at a transaction, at its outcome, or at its recovery. Attempts may overlap, and
+/// dropping one is safe at any time.
+#[derive(Debug)]
+pub struct Transaction {
+    /// The id of the present try.
+    id: OpId,
+    /// When its decision is no longer needed.
+    forget_at: Millis,
+    goal: Goal,
+    phase: Phase,
+    /// The steps of this phase that have not succeeded, and how many of them are in flight.
+    steps: BTreeMap<u16, (Key, Step)>,
+    in_flight: usize,
+    /// The keys that this try may have claimed.
+    claimed: Vec<Key>,
+    /// What the claims have shown, the size of that, and the keys and bytes that it would add.
+    evaluated: BTreeMap<u16, (ItemOutcome, Option<Update>)>,
+    bytes: usize,
+    growth: (i64, i64),
+    /// Why this attempt gives up.
+    refusal: Option<Outcome>,
+    /// Whether it has proposed a commit that is not known to have lost.
+    may_commit: bool,
+    effects: VecDeque<TransactionEffect>,
+}
+
+impl Transaction {
+    fn new(id: OpId, times: &Times, goal: Goal, claimed: Vec<Key>) -> Self {
+        let mut new = Self {
+            id,
+            forget_at: id.wall() + times.op_lifetime + times.max_clock_skew,
+            goal,
+            phase: Phase::Done,
+            steps: BTreeMap::new(),
+            in_flight: 0,
+            claimed,
+            evaluated: BTreeMap::new(),
+            bytes: 0,
+            growth: (0, 0),
+            refusal: None,
+            may_commit: false,
+            effects: VecDeque::new(),
+        };
+        new.begin();
+        new
+    }
+
+    /// Runs checked items, which came as these bytes.
+    pub fn run(id: OpId, times: &Times, items: Vec<Item>, request: &[u8]) -> Self {
+        let hash = blake3::hash(request)
+            .as_bytes()
+            .first_chunk()
+            .copied()
+            .map_or(0, u64::from_le_bytes);
+        Self::new(id, times, Goal::Run(items, hash), Vec::new())
+    }
+
+    /// Finds out whether a transaction has committed. If it has not, it never will.
+    pub fn query(id: OpId, times: &Times) -> Self {
+        Self::new(id, times, Goal::Query, Vec::new())
+    }
+
+    /// Completes or aborts the try that has claimed a key.
+    pub fn recover(id: OpId, times: &Times, key: Key) -> Self {
+        let claimed = Vec::from_iter(Some(key).filter(|it| *it != decision_key(id)));
+        Self::new(id, times, Goal::Recover, claimed)
+    }
+
+    /// Returns the next effect.
+    pub fn poll(&mut self) -> Option<TransactionEffect> {
+        self.effects.pop_front()
+    }
+
+    /// Whether nothing is left to do.
+    pub fn is_done(&self) -> bool {
+        matches!(self.phase, Phase::Done) && self.effects.is_empty()
+    }
+
+    /// The size of the new values and results that it holds.
+    pub fn byte_len(&self) -> usize {
+        self.bytes.min(MAX_BYTES)
+    }
+
+    /// Answers the client, whose time is over. The keys are still released.
+    pub fn give_up(&mut self, refusal: Outcome) {
+        let refusal = self.refusal.take().unwrap_or(refusal);
+        self.reply(match self.goal {
+            Goal::Query => Outcome::because(Status::ReadTimeout, refusal.message),
+            _ if self.may_commit => {
+                Outcome::because(Status::Timeout, "the transaction was not completed in time")
+            }
+            _ => refusal,
+        });
+    }
+
+    fn reply(&mut self, outcome: Outcome) {
+        if !matches!(
+            std::mem::replace(&mut self.goal, Goal::Recover),
+            Goal::Recover
+        ) {
+            self.effects.push_back(TransactionEffect::Reply(outcome));
+        }
+    }
+
+    /// X1: begins a try.
+    fn begin(&mut self) {
+        let Goal::Run(items, _) = &self.goal else {
+            return self.abort();
+        };
+        let claim = |it: &Item| {
+            let compares = |it: &Condition| {
+                !matches!(
+                    it,
+                    Condition::Version(_) | Condition::Absent | Condition::Present
+                )
+            };
+            let wants_value = it.reads
+                || it.conditions.iter().any(compares)
+                || matches!(it.mutation, Some(Mutation::Edit { .. }));
+            (it.key.clone(), Step::Claim { wants_value })
+        };
+        let steps = items.iter().map(claim).collect();
+        (self.bytes, self.growth) = (0, (0, 0));
+        self.enter(Phase::Claiming, steps);
+    }
+
+    fn enter(&mut self, phase: Phase, steps: Vec<(Key, Step)>) {
+        (self.phase, self.steps) = (phase, (0..).zip(steps).collect());
+        self.retry();
+    }
+
+    /// Sends the steps that have not succeeded.
+    pub fn retry(&mut self) {
+        // Whatever can make a try commit has its deadline. Its decision is collected later.
+        let is_bound = |step: &Step| match step {
+            Step::Claim { .. } => true,
+            Step::Decide { owner, .. } => owner.is_some() || !matches!(self.goal, Goal::Recover),
+            Step::Release(..) => false,
+        };
+        for (&slot, (key, step)) in &self.steps {
+            let (key, step, op_id) = (key.clone(), step.clone(), is_bound(step).then_some(self.id));
+            self.effects.push_back(TransactionEffect::Step {
+                slot,
+                key,
+                step,
+                op_id,
+            });
+        }
+        self.in_flight = self.steps.len();
+        if self.steps.is_empty() {
+            self.advance();
+        }
+    }
+
+    /// Takes the chosen record that a step has left, or its failure.
+    pub fn handle(&mut self, slot: u16, result: Result<RecordView, Outcome>) {
+        let Some((key, step)) = self.steps.remove(&slot) else {
+            return;
+        };
+        self.in_flight -= 1;
+        match (&self.phase, result) {
+            (Phase::Claiming, Ok(claim)) => {
+                self.claimed.push(key);
+                self.evaluate(slot, &claim);
+            }
+            (Phase::Claiming, Err(failure)) => {
+                self.claimed
+                    .extend(failure.status.is_indefinite().then_some(key));
+                self.refuse(failure);
+            }
+            (Phase::Deciding, Ok(mut stored)) => {
+                if let Step::Decide {
+                    owner: Some(_),
+                    value,
+                    ..
+                } = step
+                    && Canary::CommitIgnoresAbort.is_planted()
+                {
+                    stored.content = Some(Content::value(value));
+                }
+                return self.release(&stored);
+            }
+            // An abort fits even on a full disk, and finds out whether the commit has won.
+            (Phase::Deciding, Err(failure)) => {
+                self.refuse(failure);
+                self.steps
+                    .insert(slot, self.proposal(&self.resignation(), Millis::NONE));
+            }
+            (_, Err(_)) => drop(self.steps.insert(slot, (key, step))),
+            (_, Ok(_)) => {}
+        }
+        match self.in_flight {
+            0 if self.steps.is_empty() => self.advance(),
+            0 => self.effects.push_back(TransactionEffect::BackOff),
+            _ => {}
+        }
+    }
+
+    /// Notes why the attempt fails. A step in doubt changes no value, so it leaves none.
+    fn refuse(&mut self, mut failure: Outcome) {
+        if failure.status.is_indefinite() {
+            (failure.status, failure.counts.need, failure.counts.alive) =
+                (Status::Unavailable, 1, 1);
+        }
+        self.refusal.get_or_insert(failure);
+    }
+
+    /// X3.
+    fn evaluate(&mut self, slot: u16, claim: &RecordView) {
+        let Goal::Run(items, _) = &self.goal else {
+            return;
+        };
+        let item = &items[usize::from(slot)];
+        let (mut outcome, mut update) = evaluate(item, self.id, claim);
+        let key_len = item.key.as_bytes().len();
+        self.bytes += outcome.content.as_ref().map_or(0, Content::byte_len);
+        if let Some(Update { content, .. }) = &update {
+            self.bytes += key_len + content.byte_len();
+            let keys = i64::from(claim.head.tombstone) - i64::from(*content == Content::Tombstone);
+            self.growth.0 += keys;
+            self.growth.1 +=
+                keys * key_len as i64 + content.full_len() as i64 - claim.head.full_len() as i64;
+        }
+        if self.bytes > MAX_BYTES {
+            (outcome.status, outcome.content, update) = (Status::ValueTooLarge, None, None);
+        }
+        self.evaluated.insert(slot, (outcome, update));
+    }
+
+    /// Continues once all steps of a phase have ended.
+    fn advance(&mut self) {
+        match std::mem::replace(&mut self.phase, Phase::Done) {
+            Phase::Claiming if self.refusal.is_some() || matches!(self.goal, Goal::Recover) => {
+                self.give_up(Outcome::of(Status::Unavailable));
+                if !self.claimed.is_empty() {
+                    self.abort();
+                }
+            }
+            Phase::Claiming => {
+                let commits = self.evaluated.values().all(|it| !it.0.fails());
+                let [keys, bytes] =
+                    [self.growth.0, self.growth.1].map(|it| it.max(0) as u64 * u64::from(commits));
+                self.effects
+                    .push_back(TransactionEffect::Permit(Size { keys, bytes }));
+            }
+            Phase::Releasing(decision, stamp) => self.conclude(decision, stamp),
+            Phase::Deciding | Phase::Stripping | Phase::Done => {}
+        }
+    }
+
+    /// X4: proposes what the claims have shown, unless that is refused.
+    pub fn permit(&mut self, permitted: Result<(), Outcome>, now: Millis) {
+        self.refusal = permitted.err();
+        let (Goal::Run(items, request), None) = (&self.goal, &self.refusal) else {
+            return self.abort();
+        };
+        let (mut outcomes, updates): (Vec<_>, Vec<_>) =
+            std::mem::take(&mut self.evaluated).into_values().unzip();
+        let updates = items
+            .iter()
+            .zip(updates)
+            .filter_map(|(item, it)| Some((item.key.clone(), it?)));
+        let mut updates = Vec::from_iter(updates);
+        if outcomes.iter().any(ItemOutcome::fails) {
+            updates.clear();
+            outcomes.iter_mut().for_each(|it| it.content = None);
+        }
+        self.may_commit = !updates.is_empty();
+        let decision = Decision::Evaluated {
+            request: *request,
+            outcomes,
+            updates,
+        };
+        self.enter(Phase::Deciding, vec![self.proposal(&decision, now)]);
+    }
+
+    fn resignation(&self) -> Decision {
+        match self.goal {
+            Goal::Query => Decision::Cancelled,
+            Goal::Run(..) | Goal::Recover => Decision::Aborted,
+        }
+    }
+
+    fn abort(&mut self) {
+        self.enter(
+            Phase::Deciding,
+            vec![self.proposal(&self.resignation(), Millis::NONE)],
+        );
+    }
+
+    fn proposal(&self, decision: &Decision, now: Millis) -> (Key, Step) {
+        let has_writes =
+            matches!(decision, Decision::Evaluated { updates, .. } if !updates.is_empty());
+        let step = Step::Decide {
+            owner: has_writes.then_some(self.id),
+            value: encode(decision),
+            expires_at: if has_writes {
+                now + COMPLETED_AFTER
+            } else {
+                self.forget_at
+            },
+        };
+        (decision_key(self.id), step)
+    }
+
+    /// X5: releases the writes of the stored decision, and all other claims unchanged.
+    fn release(&mut self, stored: &RecordView) {
+        let mut decision = decode(stored.content.as_ref());
+        let mut keys = BTreeMap::from_iter(self.claimed.drain(..).map(|it| (it, None)));
+        self.may_commit = !matches!(decision, Some(Decision::Aborted | Decision::Cancelled));
+        if let Some(Decision::Evaluated { updates, .. }) = &mut decision
+            && !(Canary::RecoveryDropsWrites.is_planted() && matches!(self.goal, Goal::Recover))
+        {
+            keys.extend(updates.drain(..).map(|(key, update)| (key, Some(update))));
+        }
+        let steps = keys
+            .into_iter()
+            .map(|(key, update)| (key, Step::Release(self.id, update)));
+        let claim = if stored.head.is_claimed() {
+            stored.head.stamp
+        } else {
+            Stamp::ZERO
+        };
+        self.enter(Phase::Releasing(decision, claim), steps.collect());
+    }
+
+    /// X6: answers once all keys are released. `claim` is the decision's own, or zero.
+    fn conclude(&mut self, decision: Option<Decision>, claim: Stamp) {
+        let outcome = match (&decision, &self.goal) {
+            (Some(Decision::Aborted), Goal::Recover) => return,
+            (Some(Decision::Aborted), Goal::Run(..)) if self.refusal.is_some() => {
+                return self.give_up(Outcome::of(Status::Unavailable));
+            }
+            (Some(Decision::Aborted), _) => {
+                self.id = next_try(self.id);
+                self.effects.push_back(TransactionEffect::Aborted);
+                return self.begin();
+            }
+            (None, _) => Outcome::of(Status::OutcomeUnknown),
+            (Some(Decision::Cancelled), _) => Outcome::of(Status::NotApplied),
+            (Some(Decision::Evaluated { request, .. }), Goal::Run(_, own)) if request != own => {
+                Outcome::because(Status::OpIdReused, "that transaction had other items")
+            }
+            (Some(Decision::Evaluated { outcomes, .. }), Goal::Query)
+                if outcomes.iter().any(ItemOutcome::fails) =>
+            {
+                Outcome::of(Status::NotApplied)
+            }
+            (Some(Decision::Evaluated { outcomes, .. }), _) => Outcome {
+                content: Some(Content::value(encode(outcomes))),
+                ..Outcome::of(Status::Ok)
+            },
+        };
+        self.reply(outcome);
+        if let Some(decision) = decision.filter(|_| !claim.is_zero()) {
+            let update = Update {
+                claim,
+                content: Content::value(encode(&decision)),
+                expires_at: self.forget_at,
+            };
+            self.enter(
+                Phase::Stripping,
+                vec![(decision_key(self.id), Step::Release(self.id, Some(update)))],
+            );
+        }
+    }
+}

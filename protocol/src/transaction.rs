@@ -1,0 +1,211 @@
+//! Transactions on several keys (docs/protocol.md 2.13).
+//!
+//! [`Action`] is frozen, so a transaction and each of its [`Step`]s travel like a
+//! [`Command`](crate::Command): as an append with conditions that contradict each other.
+
+use bytes::Bytes;
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+
+use crate::condition::Condition;
+use crate::key::Key;
+use crate::manifest::WHOLE_LEN;
+use crate::mutation::{Edit, Expiry, Mutation};
+use crate::operation::{Action, Outcome};
+use crate::random::SplitMix;
+use crate::record::Content;
+use crate::status::Status;
+use crate::time::{Millis, OpId, Stamp};
+
+/// Maximum number of keys in a transaction.
+pub const MAX_KEYS: usize = 100;
+/// Maximum size of a transaction's request, and of its new values and results together.
+pub const MAX_BYTES: usize = 1 << 20;
+
+const MARKER: [Condition; 3] = [Condition::Absent, Condition::Present, Condition::Absent];
+/// Follows [`Key::INTERNAL`] in the key of a decision.
+const DECISION: &[u8] = b"\xf5transaction";
+
+/// What a transaction does with one key.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Item {
+    /// The key.
+    pub key: Key,
+    /// What must hold for the transaction to commit.
+    pub conditions: Vec<Condition>,
+    /// The change, if there is one.
+    pub mutation: Option<Mutation>,
+    /// Whether the result has the value from before the transaction.
+    pub reads: bool,
+}
+
+/// What became of an item.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct ItemOutcome {
+    /// `OK`, `NOT_FOUND` for an unchanged key without a value, or why the item fails.
+    pub status: Status,
+    /// The version that a commit makes, or else the current one.
+    pub version: Stamp,
+    /// When that version expires.
+    pub expires_at: Millis,
+    /// The value that was read.
+    pub content: Option<Content>,
+    /// The result of an increment or an append.
+    pub number: Option<i64>,
+}
+
+impl ItemOutcome {
+    /// Whether the item keeps its transaction from committing.
+    pub fn fails(&self) -> bool {
+        !matches!(self.status, Status::Ok | Status::NotFound)
+    }
+}
+
+/// The new value of a claimed key.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Update {
+    /// The stamp of the claim that it was computed from. It becomes the version.
+    pub claim: Stamp,
+    /// The value or tombstone.
+    pub content: Content,
+    /// When it expires.
+    pub expires_at: Millis,
+}
+
+/// How one try of a transaction has ended. It is the value of its [`decision_key`].
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub enum Decision {
+    /// All items were evaluated. The transaction has committed unless one of them fails.
+    Evaluated {
+        /// A hash of the request, which reveals a reused id.
+        request: u64,
+        /// The outcome of each item.
+        outcomes: Vec<ItemOutcome>,
+        /// The writes, until all are released.
+        updates: Vec<(Key, Update)>,
+    },
+    /// This try has no effect. The transaction may continue with its [`next_try`].
+    Aborted,
+    /// An outcome query has ruled out this try and all later ones.
+    Cancelled,
+}
+
+/// What a proposer does for a transaction. Each step can be repeated.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub enum Step {
+    /// X1: claims the key for the operation's id.
+    Claim {
+        /// Whether the answer has the content.
+        wants_value: bool,
+    },
+    /// X4: stores a decision, unless the key was ever written.
+    Decide {
+        /// The try, if the decision has writes and so is claimed (X8).
+        owner: Option<OpId>,
+        /// The encoded [`Decision`].
+        value: Bytes,
+        /// When it expires.
+        expires_at: Millis,
+    },
+    /// X5: ends a claim of this try.
+    Release(OpId, Option<Update>),
+}
+
+/// Encodes a part of a transaction.
+pub fn encode(value: &impl Serialize) -> Bytes {
+    rmp_serde::to_vec(value).expect("memory takes it").into()
+}
+
+/// Decodes a value that [`encode`] has made.
+pub fn decode<T: DeserializeOwned>(content: Option<&Content>) -> Option<T> {
+    rmp_serde::from_slice(content?.bytes()?).ok()
+}
+
+/// Returns the action that carries a transaction's items, or a step.
+pub fn to_action(value: &impl Serialize) -> Action {
+    let edit = Edit::Append {
+        bytes: encode(value),
+        max_len: None,
+    };
+    Action::Write {
+        conditions: MARKER.into(),
+        mutation: Mutation::Edit {
+            edit,
+            expiry: Expiry::Keep,
+        },
+    }
+}
+
+/// Returns the bytes that [`to_action`] has put into an action.
+#[inline]
+pub fn payload(action: &Action) -> Option<&Bytes> {
+    match action {
+        Action::Write {
+            conditions,
+            mutation: Mutation::Edit { edit, .. },
+        } if *conditions == MARKER => edit.appended(),
+        _ => None,
+    }
+}
+
+/// Undoes [`to_action`].
+pub fn from_action<T: DeserializeOwned>(action: &Action) -> Option<T> {
+    rmp_serde::from_slice(payload(action)?).ok()
+}
+
+/// Returns the key that has the decision of a try.
+pub fn decision_key(id: OpId) -> Key {
+    let bytes = [Key::INTERNAL, DECISION, &id.to_bits().to_be_bytes()].concat();
+    Key::new(bytes).expect("it has a few bytes")
+}
+
+/// Undoes [`decision_key`].
+#[inline]
+pub fn decided_by(key: &[u8]) -> Option<OpId> {
+    let id = key.strip_prefix(Key::INTERNAL)?.strip_prefix(DECISION)?;
+    Some(Stamp::from_bits(u128::from_be_bytes(id.try_into().ok()?)))
+}
+
+/// Returns the id of the try that follows an aborted one. It keeps the time, and so the priority.
+pub fn next_try(id: OpId) -> OpId {
+    // A high first bit cannot be mistaken for the mark of a successor.
+    Stamp::from_hlc(id.hlc(), SplitMix::new(id.origin()).draw() | 1 << 63)
+}
+
+/// Checks the limits of a transaction whose encoding has `len` bytes.
+pub fn check(items: &[Item], len: usize) -> Result<(), Outcome> {
+    let invalid = |why: String| Err(Outcome::because(Status::InvalidArgument, why));
+    let too_large = |why: String| Err(Outcome::because(Status::ValueTooLarge, why));
+    if !(1..=MAX_KEYS).contains(&items.len()) {
+        return invalid(format!(
+            "a transaction has 1 to {MAX_KEYS} keys, not {}",
+            items.len()
+        ));
+    }
+    if len > MAX_BYTES {
+        return too_large(format!(
+            "a transaction has at most {MAX_BYTES} bytes, not {len}"
+        ));
+    }
+    for (at, item) in items.iter().enumerate() {
+        if items[..at].iter().any(|it| it.key == item.key) {
+            return invalid(format!(
+                "the key `{}` appears twice: put its conditions and its change into one item",
+                item.key
+            ));
+        }
+        if decided_by(item.key.as_bytes()).is_some() {
+            return invalid(format!("the key of item {at} is reserved"));
+        }
+        match &item.mutation {
+            Some(Mutation::Put { value, .. }) if value.len() <= WHOLE_LEN => {}
+            Some(Mutation::Put { .. } | Mutation::PutChunked { .. }) => {
+                return too_large(format!(
+                    "a transaction writes values of up to {WHOLE_LEN} bytes: store the value of item {at} under another key first, and refer to it"
+                ));
+            }
+            _ => {}
+        }
+    }
+    Ok(())
+}
