@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use dunlin_protocol::register::RecordView;
 use dunlin_protocol::transaction::{
-    Decision, Item, ItemOutcome, MAX_BYTES, Step, Update, decision_key, decode, encode, next_try,
+    Decision, ITEM_BYTES, Item, ItemOutcome, MAX_BYTES, Step, Update, decision_key, decode, encode,
+    next_try,
 };
 use dunlin_protocol::{
     Canary, Condition, Content, Key, Millis, Mutation, OpId, Outcome, Size, Stamp, Status, Times,
@@ -184,7 +185,7 @@ impl Transaction {
             (it.key.clone(), Step::Claim { wants_value })
         };
         let steps = items.iter().map(claim).collect();
-        (self.bytes, self.growth) = (0, (0, 0));
+        (self.bytes, self.growth) = (items.len() * ITEM_BYTES, (0, 0));
         self.enter(Phase::Claiming, steps);
     }
 
@@ -277,7 +278,10 @@ impl Transaction {
         let item = &items[usize::from(slot)];
         let (mut outcome, mut update) = evaluate(item, self.id, claim);
         let key_len = item.key.as_bytes().len();
-        self.bytes += outcome.content.as_ref().map_or(0, Content::byte_len);
+        let read = outcome.content.as_ref().map_or(0, Content::byte_len);
+        self.bytes += read;
+        // The decision stores it.
+        self.growth.1 += read as i64;
         if let Some(Update { content, .. }) = &update {
             self.bytes += key_len + content.byte_len();
             let keys = i64::from(claim.head.tombstone) - i64::from(*content == Content::Tombstone);

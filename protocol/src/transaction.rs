@@ -21,10 +21,15 @@ use crate::time::{Millis, OpId, Stamp};
 pub const MAX_KEYS: usize = 100;
 /// Maximum size of a transaction's request, and of its new values and results together.
 pub const MAX_BYTES: usize = 1 << 20;
+/// What each item counts besides its key and values, so that the decision fits into one value.
+pub const ITEM_BYTES: usize = 160;
 
 const MARKER: [Condition; 3] = [Condition::Absent, Condition::Present, Condition::Absent];
 /// Follows [`Key::INTERNAL`] in the key of a decision.
-const DECISION: &[u8] = b"\xf5transaction";
+const DECISION: &[u8] = b"\xf5\xf5";
+/// The id follows in octal digits from this byte up, so that it has no partition key delimiter.
+const ZERO: u8 = 0xf8;
+const DIGITS: u32 = u128::BITS.div_ceil(3);
 
 /// What a transaction does with one key.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -155,7 +160,12 @@ pub fn from_action<T: DeserializeOwned>(action: &Action) -> Option<T> {
 
 /// Returns the key that has the decision of a try.
 pub fn decision_key(id: OpId) -> Key {
-    let bytes = [Key::INTERNAL, DECISION, &id.to_bits().to_be_bytes()].concat();
+    let mut bytes = [Key::INTERNAL, DECISION].concat();
+    bytes.extend(
+        (0..DIGITS)
+            .rev()
+            .map(|at| ZERO | (id.to_bits() >> (3 * at)) as u8),
+    );
     Key::new(bytes).expect("it has a few bytes")
 }
 
@@ -163,7 +173,12 @@ pub fn decision_key(id: OpId) -> Key {
 #[inline]
 pub fn decided_by(key: &[u8]) -> Option<OpId> {
     let id = key.strip_prefix(Key::INTERNAL)?.strip_prefix(DECISION)?;
-    Some(Stamp::from_bits(u128::from_be_bytes(id.try_into().ok()?)))
+    let add =
+        |sum: u128, digit: &u8| Some(sum.checked_mul(8)? | u128::from(digit.checked_sub(ZERO)?));
+    id.iter()
+        .try_fold(0, add)
+        .filter(|_| id.len() == DIGITS as usize)
+        .map(Stamp::from_bits)
 }
 
 /// Returns the id of the try that follows an aborted one. It keeps the time, and so the priority.
@@ -182,6 +197,7 @@ pub fn check(items: &[Item], len: usize) -> Result<(), Outcome> {
             items.len()
         ));
     }
+    let len = len + items.len() * ITEM_BYTES;
     if len > MAX_BYTES {
         return too_large(format!(
             "a transaction has at most {MAX_BYTES} bytes, not {len}"

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use dunlin_protocol::message::{ClientReply, ReplyBody};
+use dunlin_protocol::transaction::decided_by;
 use dunlin_protocol::{Counts, Millis, OpId, Outcome, Status, Tick, Times};
 
 use super::{Attempts, Event, IdSource, Kind, Refresh};
@@ -83,6 +84,14 @@ impl Attempts {
 
     pub(super) fn judge(&mut self, now: Tick, outcome: Outcome) {
         match outcome.status {
+            // A transaction's id is in its key, so only its caller can replace it.
+            Status::NotApplied | Status::Redraw | Status::OpExpired | Status::ClockSkew
+                if decided_by(self.operation.key.as_bytes()).is_some()
+                    && (outcome.status == Status::NotApplied
+                        || self.kind == Kind::Write(IdSource::Client) && !self.is_tried()) =>
+            {
+                self.done = Some(outcome)
+            }
             // An earlier attempt found a condition false, and its answer was lost. The nodes make
             // such attempts, too, when a proposer is outbid or replaced. Nothing takes effect under
             // this id any more, so the write begins anew and gets a real answer.

@@ -195,7 +195,20 @@ impl Transact {
                 timeout: left(),
                 ..self.draft.clone()
             };
-            let answer = draft.clone().send(action.clone(), self.op_id).await?;
+            // Over a slow link no id arrives in time. Nodes take an older one if it is fixed.
+            let is_fixed = !self.op_id.is_zero() || tries.next() > Some(3);
+            let answer = draft
+                .clone()
+                .send(action.clone(), if is_fixed { id } else { OpId::ZERO })
+                .await?;
+            if !is_fixed
+                && matches!(
+                    answer.outcome.status,
+                    Status::NotApplied | Status::Redraw | Status::OpExpired | Status::ClockSkew
+                )
+            {
+                continue;
+            }
             let keyspace = answer.keyspace;
             let outcomes = match outcomes_in(answer) {
                 Err(Error::Indefinite(doubt)) if self.settles => {
@@ -209,14 +222,6 @@ impl Transact {
                         Settled::NotApplied(error) => return Err(error),
                         Settled::Unknowable(doubt) => return Err(doubt.into()),
                     }
-                }
-                // The reply has brought the cluster's time.
-                Err(error)
-                    if self.op_id.is_zero()
-                        && error.status() == Status::OpExpired
-                        && tries.next() < Some(3) =>
-                {
-                    continue;
                 }
                 outcomes => outcomes?,
             };

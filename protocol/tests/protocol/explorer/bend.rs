@@ -97,9 +97,11 @@ impl Bend {
     }
 
     fn record(&mut self, record: &mut RecordView) {
-        if record.content.is_some() {
+        // The stamp of a claim becomes the version of the next value.
+        if record.content.is_some() && !record.head.is_claimed() {
+            let value = value_of(record.content.as_ref());
             self.seen
-                .insert(record.head.stamp, value_of(record.content.as_ref()));
+                .extend([(record.head.stamp, value), (record.head.version, value)]);
         }
         if self.broken == Break::SkipLineage {
             if record.head.op_id == self.op_id {

@@ -131,3 +131,56 @@ fn messages_are_what_they_were() {
         ClientReply::read,
     );
 }
+
+#[test]
+fn transactions_are_what_they_were() {
+    use dunlin_protocol::transaction::*;
+    use dunlin_protocol::{Condition, Content, Mutation, Stamp, Status};
+
+    let (id, key, expires_at) = (
+        Stamp::new(Millis(1), 2, 3),
+        Key::new("k").expect("short"),
+        Millis(4),
+    );
+    let item = Item {
+        key: key.clone(),
+        conditions: vec![Condition::Present],
+        mutation: Some(Mutation::Delete),
+        reads: true,
+    };
+    let update = Update {
+        claim: id,
+        content: Content::Tombstone,
+        expires_at,
+    };
+    let outcome = ItemOutcome {
+        status: Status::Ok,
+        version: id,
+        expires_at,
+        content: Some(Content::value("v")),
+        number: Some(5),
+    };
+    let steps = [
+        Step::Claim { wants_value: true },
+        Step::Decide {
+            owner: Some(id),
+            value: "d".into(),
+            expires_at,
+        },
+        Step::Release(id, Some(update.clone())),
+    ];
+    let commit = Decision::Evaluated {
+        request: 6,
+        outcomes: vec![outcome],
+        updates: vec![(key, update)],
+    };
+    let next = decision_key(next_try(id));
+    assert_eq!(decided_by(next.as_bytes()), Some(next_try(id)));
+    let all = encode(&(
+        to_action(&[item]),
+        steps,
+        [commit, Decision::Aborted, Decision::Cancelled],
+        next,
+    ));
+    assert_eq!(blake3::hash(&all).to_hex().as_str(), "GOLDEN");
+}

@@ -176,7 +176,10 @@ impl Coordinator {
 
     /// Number of operations and scans that are not answered yet.
     pub(crate) fn in_flight(&self) -> usize {
-        self.flights.len() - self.finished + self.scans.len() + self.batches.len()
+        self.flights.len() - self.finished
+            + self.scans.len()
+            + self.batches.len()
+            + self.transactions.len()
     }
 
     /// Number of operations and scans for clients and other nodes that are not answered yet.

@@ -48,6 +48,10 @@ struct Running {
 }
 
 impl Transactions {
+    pub(super) fn len(&self) -> usize {
+        self.running.len()
+    }
+
     pub(super) fn serving(&self) -> usize {
         self.running
             .values()
@@ -141,7 +145,7 @@ impl Coordinator {
                 own.clone_from(mutation);
             }
         }
-        // A transaction may have more keys than the quota allows at once, so only the first must fit.
+        // It may have more keys than the quota allows at once, so only the first must fit.
         self.take_request(keyspace.id, cx)?;
         self.charge(keyspace.id, items.len() as u32 - 1, cx);
         Ok(Transaction::run(id, &self.times, items, request))

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use dunlin_protocol::message::{Batch, ClientReply, ClientRequest, ReplyBody};
+use dunlin_protocol::transaction::decided_by;
 use dunlin_protocol::{Action, Consistency, Key, Right, Terms};
 use dunlin_protocol::{Change, Now, Operation, Outcome, Rights, Status, Version};
 
@@ -323,7 +324,11 @@ impl Node {
         let mut names = extension.into_iter().flat_map(|it| &it.former_names);
         names.any(|former| {
             let is_covered = match operation.action {
-                Action::Outcome => former.may_cover(operation.op_id.wall()),
+                Action::Outcome => former.may_cover(
+                    decided_by(operation.key.as_bytes())
+                        .unwrap_or(operation.op_id)
+                        .wall(),
+                ),
                 Action::Read { value: false } => operation.key.as_bytes().starts_with(Key::LOCK),
                 _ => false,
             };

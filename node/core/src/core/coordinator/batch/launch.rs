@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use dunlin_protocol::message::{Batch, BatchAction, BatchResult};
 use dunlin_protocol::register::Register;
+use dunlin_protocol::transaction::decided_by;
 use dunlin_protocol::{
     Key, Keyspace, Level, LoadClass, Outcome, PreferenceList, Size, Stamp, Status, Terms, Tick,
     Ticket, Version,
@@ -176,6 +177,9 @@ impl Coordinator {
         action: &BatchAction,
         cx: &mut Context<'_>,
     ) -> bool {
+        if decided_by(key.as_bytes()).is_some() {
+            return false;
+        }
         if let BatchAction::Write {
             value: Some((value, attributes)),
             ..
