@@ -70,7 +70,7 @@ impl ClusterSetting {
     pub fn default_value(self) -> &'static str {
         match self {
             Self::RedisDatabases | Self::RedisConsistency | Self::S3Consistency => "default",
-            Self::RedisCrossKey => "refuse",
+            Self::RedisCrossKey => "atomic",
             Self::MaxValueBytes => "2147483648",
             Self::S3Domain | Self::TlsNames => "",
         }
@@ -82,8 +82,8 @@ impl ClusterSetting {
         let value = match self {
             Self::RedisDatabases => list(text, 2_048, database),
             _ if is_word(text, self.default_value()) => Ok(self.default_value().to_owned()),
-            Self::RedisCrossKey if word == "split" => Ok(word),
-            Self::RedisCrossKey => Err("it must be `refuse` or `split`".to_owned()),
+            Self::RedisCrossKey if word == "split" || word == "refuse" => Ok(word),
+            Self::RedisCrossKey => Err("it must be `atomic`, `refuse` or `split`".to_owned()),
             Self::RedisConsistency | Self::S3Consistency => match text.parse::<Consistency>() {
                 Ok(level) => Ok(level.to_string()),
                 Err(why) => Err(why.to_string()),

@@ -32,8 +32,8 @@ pub struct RedisSection {
     /// The keyspace of each database number, from 0. Default: `["default"]`.
     #[serde(default = "default_databases")]
     pub databases: Vec<String>,
-    /// What happens to requests that Redis makes atomic across keys: `"refuse"` answers
-    /// `CROSSSLOT`, and `"split"` runs them key by key. Default: `"refuse"`.
+    /// What happens to requests that Redis makes atomic across keys: `"atomic"` runs a transaction,
+    /// `"refuse"` answers `CROSSSLOT`, and `"split"` runs them key by key. Default: `"atomic"`.
     #[serde(default, skip_serializing_if = "CrossKey::is_default")]
     pub cross_key: CrossKey,
     /// Whether clients may run Lua scripts in the node's process. Default: false.
@@ -67,10 +67,12 @@ pub struct RedisSection {
 #[non_exhaustive]
 pub enum CrossKey {
     /// They fail before anything is done.
-    #[default]
     Refuse,
     /// They run key by key.
     Split,
+    /// They run as a transaction. Before cluster version 4, they are refused.
+    #[default]
+    Atomic,
 }
 
 impl CrossKey {
@@ -92,7 +94,7 @@ impl RedisSection {
             open_to_everybody: None,
             consistency: None,
             databases: default_databases(),
-            cross_key: CrossKey::Refuse,
+            cross_key: CrossKey::default(),
             scripts: false,
             strict_integers: false,
             max_value_bytes: None,

@@ -179,12 +179,13 @@ fn of_file(config: &Config) -> ClusterSettings {
         config.coordinator.max_chunked_bytes.to_string(),
     );
     if let Some(redis) = &config.redis {
-        let splits = redis.cross_key == CrossKey::Split;
+        let cross_key = match redis.cross_key {
+            CrossKey::Refuse => "refuse",
+            CrossKey::Split => "split",
+            _ => "atomic",
+        };
         set(RedisDatabases, redis.databases.join(","));
-        set(
-            RedisCrossKey,
-            if splits { "split" } else { "refuse" }.to_owned(),
-        );
+        set(RedisCrossKey, cross_key.to_owned());
         set(RedisConsistency, level(redis.consistency));
     }
     if let Some(s3) = &config.s3 {
