@@ -64,12 +64,12 @@ pub enum ChangeError {
     },
     /// The change needs a region that has been failed over.
     #[error(
-        "the region {0:?} is suspended after a failover: run `dunlin region restore` first, or `dunlin region remove` if it is permanently lost"
+        "the region {0:?} is suspended after a failover: run `dunlin region restore` first. Until then its nodes stay, because they may have unexported writes, and new keyspaces need `--replicas` and a home in other regions"
     )]
     Suspended(String),
     /// A keyspace that should survive any region needs this one.
     #[error(
-        "`--survive region` is impossible, because the region {0:?} would hold half of the votes or more. It needs replicas in three regions and no home. The third can be a witness: `dunlin node invite --region NAME --weight 0`"
+        "`--survive region` is impossible, because the region {0:?} would hold half of the votes or more. It needs replicas in three regions and no home. The third can be a witness: `dunlin node invite --witness HOST`"
     )]
     Essential(String),
     /// The cluster is not in the state for which a failover or restore was planned.
@@ -133,6 +133,7 @@ fn apply(
     change: &Change,
     regional: &RegionSettings,
 ) -> Result<(), ChangeError> {
+    failover::check_members(next, change)?;
     match change {
         Change::Join(member) => join(next, member, None)?,
         Change::Leave(node) => {
@@ -157,7 +158,7 @@ fn apply(
             keyspaces::alter(next, *keyspace, settings, regional)?;
         }
     }
-    Ok(())
+    failover::check_members(next, change)
 }
 
 /// Returns the topology of the next epoch as `edit` leaves it, or `None` if nothing changes.
@@ -282,7 +283,11 @@ fn leave(next: &mut Topology, node: NodeId) -> Result<(), ChangeError> {
 /// Names the members that shall hold each partition now.
 fn retarget(next: &mut Topology) -> Result<(), ChangeError> {
     let candidates = Candidates::of(next);
-    for assignment in next.assignments.iter_mut().filter(|a| !a.is_dropped()) {
+    let used = BTreeSet::from_iter(next.keyspaces.iter().map(|it| it.assignment));
+    for (place, assignment) in (0..)
+        .zip(&mut next.assignments)
+        .filter(|it| !it.1.is_dropped())
+    {
         replication::retarget(
             assignment,
             next.partitioning,
@@ -290,6 +295,13 @@ fn retarget(next: &mut Topology) -> Result<(), ChangeError> {
             &candidates,
             false,
         )?;
+        // One that only fills a gap has nothing to copy, and must not wait for a dead node.
+        if !used.contains(&place) {
+            assignment
+                .partitions
+                .iter_mut()
+                .for_each(|it| it.finish(next.epoch));
+        }
     }
     let present: Vec<NodeId> = next.keepers.target().iter().map(|h| h.node).collect();
     let keepers = choose_keepers(&candidates.active, &present);

@@ -3,7 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use dunlin_protocol::message::RegionChange;
-use dunlin_protocol::{Epoch, Failover, KeyspaceId, Millis, RegionOutage, Serial, Topology};
+use dunlin_protocol::{
+    Change, Epoch, Failover, KeyspaceId, Millis, RegionOutage, Serial, Topology,
+};
 
 use super::{ChangeError, follow, retarget};
 
@@ -57,7 +59,11 @@ fn fail_over(
         let earlier = rule.failover.as_ref().filter(|it| it.region == region);
         failover.was_home = earlier.is_some_and(|it| it.was_home);
         if matches!(&rule.serial, Serial::Home(home) if home == region) {
-            failover.was_home = true;
+            // It may only have stood in for a region that is still being restored.
+            failover.was_home = !rule
+                .failover
+                .as_ref()
+                .is_some_and(|it| it.was_home && it.region == to);
             rule.serial = match rule.regions.get_key_value(to) {
                 Some((to, _)) => Serial::Home(to.clone()),
                 None => Serial::Global,
@@ -82,6 +88,28 @@ fn restore(next: &mut Topology, region: &str, exported: Epoch) -> Result<(), Cha
     let rules = next.assignments.iter_mut().map(|it| &mut it.replication);
     for failover in rules.filter_map(|it| it.failover.as_mut()) {
         failover.is_restoring = true;
+    }
+    Ok(())
+}
+
+/// Refuses changes that would cost the suspended region its unexported writes: its nodes cannot
+/// leave, and cannot get new replicas and lose them again. Only an accepted loss overrides this.
+pub(super) fn check_members(topology: &Topology, change: &Change) -> Result<(), ChangeError> {
+    let Some(Failover { region, .. }) = topology.suspension() else {
+        return Ok(());
+    };
+    let leaver = match change {
+        Change::Leave(node) | Change::Replace { gone: node, .. } => Some(*node),
+        Change::Join(_) | Change::Set { .. } => None,
+        _ => return Ok(()),
+    };
+    let leavers = topology.staying().filter(|it| Some(it.id) == leaver);
+    if topology
+        .active()
+        .chain(leavers)
+        .any(|it| it.region == *region)
+    {
+        return Err(ChangeError::Suspended(region.clone()));
     }
     Ok(())
 }

@@ -69,6 +69,8 @@ pub enum Impact {
     UnderReplicated,
     /// The keepers of the topology have no quorum.
     TopologyFrozen,
+    /// A region has been failed over, and is not yet restored.
+    FailedOver,
     /// A keyspace wants more replicas than there are nodes.
     TooFewNodes,
 }
@@ -84,6 +86,7 @@ impl Impact {
             Self::QuorumAtRisk => "quorum_at_risk",
             Self::UnderReplicated => "under_replicated",
             Self::TopologyFrozen => "topology_frozen",
+            Self::FailedOver => "failed_over",
             Self::TooFewNodes => "too_few_nodes",
         }
     }
@@ -111,6 +114,7 @@ impl Availability {
         for group in by_assignment(&readable) {
             consequences.extend(of_keyspaces(topology, reports, &group));
         }
+        consequences.extend(failed_over(topology, &readable));
         consequences.sort_by_key(|it| it.impact);
         Self {
             headline: headline(&consequences),
@@ -132,14 +136,32 @@ impl Consequence {
     }
 }
 
+fn failed_over(topology: &Topology, keyspaces: &[&Keyspace]) -> Option<Consequence> {
+    let of = |it: &&Keyspace| {
+        Some((
+            it.name.clone(),
+            topology.replication(it.id)?.failover.as_ref()?,
+        ))
+    };
+    let (keyspaces, failovers): (_, Vec<_>) = keyspaces.iter().filter_map(of).unzip();
+    let latest = failovers.into_iter().max_by_key(|it| it.epoch)?;
+    Some(Consequence {
+        keyspaces,
+        ..Consequence::new(Impact::FailedOver, latest.to_string().replacen('t', "T", 1))
+    })
+}
+
 fn lost_regions(topology: &Topology, reports: &Reports) -> Vec<Consequence> {
     let lost = |region: &str| {
         let members = topology.members.iter().filter(|it| it.region == region);
         let nodes: BTreeSet<_> = members.map(|it| it.id).collect();
         let has_run = nodes.iter().any(|it| !topology.newcomers.contains_key(it));
         (has_run && !nodes.iter().any(|it| reports.is_up(*it))).then(|| {
+let used = BTreeSet::from_iter(topology.live_keyspaces().map(|it| usize::from(it.assignment)));
+let helps = used.into_iter().any(|at| topology.outage(&topology.assignments[at], region).needs_failover());
+let failover = if helps && topology.keepers.has_quorum(|it| reports.is_up(it)) { " To continue without it, see `dunlin region failover`." } else { "" };
             let text = format!(
-                "The region {region:?} is down or cut off, with {}. If it is permanently lost, see `dunlin region remove`",
+                "The region {region:?} is down or cut off, with {}.{failover} If it is permanently lost, see `dunlin region remove`",
                 NodeList(&nodes)
             );
             Consequence {
@@ -299,6 +321,7 @@ fn headline(consequences: &[Consequence]) -> String {
             // The rest must not distract from what affects requests.
             minor if minor != consequences[0].impact => return None,
             Impact::TopologyFrozen => "Members and keyspaces cannot be changed".to_owned(),
+            Impact::FailedOver => format!("Failover of {names}"),
             Impact::TooFewNodes => format!("More replicas than nodes in {names}"),
         })
     };

@@ -4,18 +4,11 @@ use crate::node_list::abridge;
 use crate::topology::{Keyspace, Topology};
 
 /// Returns a sentence for each region, or the whole cluster, that has fewer nodes than some of
-/// these keyspaces want replicas there, or that they have been failed over from.
+/// these keyspaces want replicas there.
 pub fn shortfalls(topology: &Topology, keyspaces: &[&Keyspace]) -> Vec<String> {
     let mut sentences = Vec::new();
     for group in by_assignment(keyspaces) {
         let assignment = &topology.assignments[usize::from(group[0].assignment)];
-        sentences.extend(
-            assignment
-                .replication
-                .failover
-                .as_ref()
-                .map(ToString::to_string),
-        );
         let regions = &assignment.replication.regions;
         let survives = assignment.replication.survives_region;
         let anywhere = (regions.is_empty() && !survives).then_some((None, assignment.factor));

@@ -139,6 +139,12 @@ pub(super) fn need_for(topology: &Topology, node: NodeId, removed: usize) -> Opt
     if !topology.newcomers.is_empty() || topology.members.iter().any(|it| it.is_leaving) {
         return Some("members are changing");
     }
+    if topology
+        .suspension()
+        .is_some_and(|it| topology.is_in(node, &it.region))
+    {
+        return Some("it may have unexported writes");
+    }
     if !topology.members.iter().any(|it| is_near(it.id)) {
         return Some("it is a whole region");
     }

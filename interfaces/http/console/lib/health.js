@@ -30,6 +30,7 @@ const IMPACTS = {
   quorum_at_risk: ["warn", "at risk"],
   under_replicated: ["warn", "too few replicas"],
   topology_frozen: ["warn", "topology"],
+  failed_over: ["warn", "failed over"],
   too_few_nodes: ["warn", "too few nodes"],
 };
 

@@ -64,7 +64,7 @@ function describe(session, it) {
     ),
     facts([
       ["Replicas", regions.join(", ") || it.replicas],
-      ["Survives", it.failover ? `${it.survives}. Note: ${it.failover}` : it.survives],
+      ["Survives", it.survives],
       ["Levels", `reads ${it.read_level}, writes ${it.write_level}, serial ${it.serial}`],
       ["Time to live", it.ttl_millis > 0 && millis(it.ttl_millis)],
       ["Largest value", it.max_value_bytes > 0 && bytes(it.max_value_bytes)],

@@ -173,3 +173,30 @@ fn surviving_a_region_takes_as_many_replicas_as_the_regions_can_balance() {
     )));
     assert!(!of(&at, "k").nodes().contains(&NodeId(5)));
 }
+
+#[test]
+fn a_suspended_region_keeps_its_nodes_and_gets_no_replicas() {
+    let mut at = made(fail(&cluster(), RegionOutage::LossyFailover));
+    for node in [4, 5] {
+        at = made(next_topology(&at, &Change::Leave(NodeId(node))));
+    }
+    for node in [1, 6] {
+        assert_eq!(
+            next_topology(&at, &Change::Leave(NodeId(node))),
+            Err(ChangeError::Suspended("eu".into()))
+        );
+    }
+}
+
+#[test]
+fn an_unused_assignment_waits_for_no_node() {
+    let mut at = cluster();
+    let place = at.keyspace_named("global").expect("it exists").assignment;
+    at.keyspaces.retain(|it| it.assignment != place);
+    let at = made(next_topology(&at, &Change::Leave(NodeId(1))));
+    assert!(
+        !at.assignments[usize::from(place)]
+            .nodes()
+            .contains(&NodeId(1))
+    );
+}

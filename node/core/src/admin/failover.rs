@@ -6,7 +6,7 @@ use std::time::Duration;
 use dunlin_client::Client;
 use dunlin_membership::{ChangeError, abridge};
 use dunlin_protocol::message::RegionChange;
-use dunlin_protocol::{KeyspaceId, Millis, RegionOutage, Serial, Topology};
+use dunlin_protocol::{Keyspace, KeyspaceId, Millis, RegionOutage, Serial, Topology};
 use tokio::time::{Instant, sleep};
 
 use super::loss::{KeyspaceLoss, Loss};
@@ -88,6 +88,7 @@ impl FailoverPlan {
                     loss.loss = Loss::Home;
                 }
             }
+            loss.warnings = warnings(topology, keyspace, region);
             announced.push(outage);
             plan.keyspaces.push(loss);
         }
@@ -140,6 +141,31 @@ impl FailoverPlan {
             .change_region(&change, CHANGE_TIMEOUT, is_made)
             .await?)
     }
+}
+
+/// Says what a failover leaves to the operator.
+fn warnings(topology: &Topology, keyspace: &Keyspace, region: &str) -> Vec<String> {
+    let assignment = &topology.assignments[usize::from(keyspace.assignment)];
+    let others = topology
+        .staying()
+        .filter(|it| it.weight > 0 && it.region != region);
+    let there = assignment.replication.regions.get(region).unwrap_or(&0);
+    let left = others
+        .count()
+        .min(assignment.factor.saturating_sub(*there).into());
+    let levels = [
+        ("read", keyspace.read_level),
+        ("write", keyspace.write_level),
+    ];
+    let levels = levels.into_iter().filter(|it| it.1.need(left) > left).map(|(kind, _)| format!("Its default level needs more replicas than are left: lower it with `dunlin keyspace alter --{kind}-level`"));
+    let is_replaced = |node| topology.newcomers.values().any(|it| *it == Some(node));
+    let leaving =
+        members_of(topology, region, |it| it.is_leaving || is_replaced(it.id)).into_iter();
+    levels
+        .chain(leaving.map(|node| {
+            format!("Node {node} is leaving, so a restore will export nothing from it")
+        }))
+        .collect()
 }
 
 /// Fails unless some member is in this region.

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use dunlin_client::{Client, NodeId};
 use dunlin_membership::Losses;
-use dunlin_protocol::{Canary, Keyspace, KeyspaceId, Replicas, Serial, Topology};
+use dunlin_protocol::{Canary, Failover, Keyspace, KeyspaceId, Replicas, Serial, Topology};
 use tokio::time::Instant;
 
 use super::Lags;
@@ -39,6 +39,8 @@ pub struct KeyspaceLoss {
     pub new_options: Vec<String>,
     /// The members that are down and not given up, and whose replicas its quorums may need.
     pub waits_for: BTreeSet<NodeId>,
+    /// Warnings that concern a failover.
+    pub warnings: Vec<String>,
 }
 
 /// Which acknowledged writes may be lost.
@@ -86,7 +88,9 @@ impl KeyspaceLoss {
     /// Returns the keyspaces that lose a replica with the members that are down.
     pub async fn assess(client: &Client, damage: &Damage, timeout: Duration) -> Vec<Self> {
         let all = Self::all(damage, &damage.gone).map(|(_, loss)| loss);
-        let mut all: Vec<_> = all.filter(|it| it.loss != Loss::Nothing).collect();
+        let mut all: Vec<_> = all
+            .filter(|it| it.loss != Loss::Nothing || !it.warnings.is_empty())
+            .collect();
         Self::ask_watermarks(&mut all, client, damage, &damage.gone, timeout).await;
         all
     }
@@ -145,7 +149,12 @@ impl KeyspaceLoss {
         let is_down = |node: &NodeId| damage.gone.contains(node);
         let short = hit.iter().filter(|it| !it.has_quorum(|n| !is_down(&n)));
         let down = short.flat_map(|it| it.nodes().filter(|node| it.since(*node).is_some()));
+        let abandoned = assignment.suspension().and_then(|Failover { region, .. }| {
+if gone.iter().any(|it| damage.topology.is_in(*it, region)) {
+Some("The writes that a failover has left only on these nodes can no longer be exported".to_owned())
+} else { (incomplete > 0).then(|| format!("The suspended region {region:?} has an older copy: afterwards, run `dunlin region restore` and import its files")) } });
         Self {
+            warnings: abandoned.into_iter().collect(),
             id: keyspace.id,
             name: keyspace.name.clone(),
             loss,

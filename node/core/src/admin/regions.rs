@@ -97,6 +97,7 @@ impl Survey {
         }
         warnings.extend(dependencies(&topology));
         warnings.extend(without_tokens(&topology));
+        warnings.extend(topology.suspension().map(ToString::to_string));
         warnings.extend(shortfalls(&topology, topology.live_keyspaces()));
         Ok(Self {
             by,
@@ -193,7 +194,7 @@ pub(super) fn dependencies(topology: &Topology) -> Vec<String> {
         };
         if needs_it(&topology.keepers) {
             sentences.push(format!(
-                "without the region {region:?}, members and keyspaces cannot be changed. Add a witness in a third region: `dunlin node invite --region NAME --weight 0`"
+                "without the region {region:?}, members and keyspaces cannot be changed. Add a witness in a third region: `dunlin node invite --witness HOST`"
             ));
         } else if 2 * nodes.len() >= topology.staying().count() {
             sentences.push(format!(

@@ -259,6 +259,7 @@ pub(crate) async fn run(
             let (plain, regional) = (&settings.basic, &settings.extended.regions);
             rule::check_home(&*client.refresh_topology().await?, regional)?;
             let survived = rule::survives_region(&client.topology(), &name);
+            rule::check_keeps_home(&client.topology(), &name, regional)?;
             client.alter_keyspace_with(&name, &settings).await?;
             if survived && !rule::survives_region(&client.topology(), &name) {
                 say("warning: the new replicas replace `--survive region`. To keep it, name both");
@@ -319,6 +320,12 @@ async fn create(
     client.create_keyspace_with(name, settings).await?;
     note_wan_writes(client, name);
     rule::note_shortfalls(&client.topology(), name);
+    if rule::survives_region(&client.topology(), name) && !settings.extended.regions.survives_region
+    {
+        say(
+            "note: it inherits `--survive region` from `default`, so a witness stores a copy. `--replicas` changes that",
+        );
+    }
     note_tokens(&tokens);
     let line = format!("created the keyspace `{name}`");
     output.result(&line, [("keyspace", name.into())])

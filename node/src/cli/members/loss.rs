@@ -77,6 +77,9 @@ fn sentences(keyspace: &KeyspaceLoss) -> String {
             "all keys of {} are lost, because no other node has them. Any other partition may lose its latest writes",
             counted(keyspace.empty as u64, "partition")
         ),
+        Loss::Nothing if !keyspace.warnings.is_empty() => {
+            "it has no current replica there".to_owned()
+        }
         Loss::Nothing => "the region holds nothing of it".to_owned(),
         Loss::BelowQuorum => {
             "no write that a quorum acknowledged is lost. Writes below a quorum may be".to_owned()
@@ -104,6 +107,7 @@ fn sentences(keyspace: &KeyspaceLoss) -> String {
         let nodes = NodeList(&keyspace.waits_for);
         all.push(format!("It may have no quorum until you start {nodes}"));
     }
+    all.extend_from_slice(&keyspace.warnings);
     all.join(". ")
 }
 

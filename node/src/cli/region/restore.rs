@@ -85,7 +85,15 @@ pub(super) async fn run(
                 path.display()
             ));
         }
-        if files.is_empty() && !output.is_json() {
+        if !task.without_node.is_empty() {
+            say(&format!(
+                "warning: nothing was exported from the nodes {:?}",
+                task.without_node
+            ));
+        }
+        if !files.is_empty() {
+            say("note: applying a file overwrites what its keys get from now on");
+        } else if task.without_node.is_empty() && !output.is_json() {
             say("the region has no write that the cluster lacks");
         }
         state = "stays suspended";

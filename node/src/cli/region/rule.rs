@@ -85,6 +85,25 @@ pub(crate) fn check_home(topology: &Topology, settings: &RegionSettings) -> Resu
     }
 }
 
+/// Fails if `--survive region` would remove a home that the command does not mention.
+pub(crate) fn check_keeps_home(
+    topology: &Topology,
+    name: &str,
+    settings: &RegionSettings,
+) -> Result<(), Failure> {
+    let rule = topology
+        .keyspace_named(name)
+        .and_then(|it| topology.replication(it.id));
+    match rule.map(|it| &it.serial) {
+        Some(Serial::Home(home)) if settings.survives_region && settings.serial.is_none() => {
+            Err(Failure::usage(format!(
+                "`{name}` has its home in {home:?}. To survive a region, all its quorums must cross the WAN: add `--serial global`"
+            )))
+        }
+        _ => Ok(()),
+    }
+}
+
 /// Warns if a region or the cluster has too few nodes for the replicas of a keyspace.
 pub(crate) fn note_shortfalls(topology: &Topology, name: &str) {
     for note in shortfalls(topology, topology.keyspace_named(name)) {

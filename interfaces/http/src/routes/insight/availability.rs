@@ -21,7 +21,7 @@ pub(super) struct Availability {
 #[derive(Serialize, ToSchema)]
 struct Consequence {
     /// `region_unreachable`, `no_coordinator`, `no_quorum`, `no_write_quorum`, `quorum_at_risk`,
-    /// `under_replicated`, `topology_frozen` or `too_few_nodes`.
+    /// `under_replicated`, `topology_frozen`, `failed_over` or `too_few_nodes`.
     impact: &'static str,
     /// The keyspaces that are affected.
     keyspaces: Vec<String>,

@@ -30,6 +30,20 @@ pub(super) fn unit_of((partition, stored): Pair) -> Unit {
     }
 }
 
+/// Whether a node's fallback is what a failover has abandoned, while a replica of another region
+/// survives. Its higher ballots would undo that replica's writes (docs/protocol.md 2.10, O5).
+pub(super) fn is_superseded(unit: Unit, me: NodeId, topology: &Topology) -> bool {
+    let failover = topology
+        .replication(unit.keyspace)
+        .and_then(|it| it.failover.as_ref());
+    failover
+        .zip(topology.replicas(unit.keyspace, unit.partition))
+        .is_some_and(|(failover, replicas)| {
+            let is_near = |node| topology.is_in(node, &failover.region);
+            is_near(me) && !replicas.voters().all(|it| is_near(it.node))
+        })
+}
+
 impl Fallbacks {
     /// Whether forgotten data have to stay. On a full disk the copy needs their space. What a
     /// failover has abandoned stays in any case, until it is exported.

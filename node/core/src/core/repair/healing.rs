@@ -7,7 +7,7 @@ use std::time::Duration;
 use dunlin_protocol::message::Unit;
 use dunlin_protocol::{Epoch, KeyspaceId, Mark, Moving, NodeId, PartitionId, Tick, Topology};
 
-use super::fallbacks::{Fallbacks, unit_of};
+use super::fallbacks::{Fallbacks, is_superseded, unit_of};
 use super::rechecks::Rechecks;
 use super::salvage::Salvage;
 use super::source_checks::SourceChecks;
@@ -89,7 +89,9 @@ impl Healing {
         if stranded.is_empty() {
             return;
         }
-        let units: BTreeSet<_> = units_of(stranded, gossip).collect();
+        let topology = gossip.placement().topology();
+        let units = units_of(stranded, gossip).filter(|it| !is_superseded(*it, self.me, topology));
+        let units = BTreeSet::from_iter(units);
         let mut gone = self.given_up.clone();
         gone.extend(self.discarding.iter().flat_map(|it| &it.pairs));
         gone.extend(replica.engine().discarded());

@@ -15,6 +15,8 @@ use dunlin_client::{Client, KeyspaceSettings};
 use dunlin_node::admin::{Site, issuer};
 use dunlin_node::config::{Config, host_of, ip_of, wildcard_for};
 use dunlin_node::transport::tls::ClusterCa;
+use dunlin_protocol::ClusterSetting;
+use dunlin_protocol::message::SettingChange;
 use dunlin_protocol::{RegionSettings, Status};
 use tokio::time::{Instant, sleep};
 use toml::Value;
@@ -135,7 +137,9 @@ pub(super) async fn run(common: &Common, init: Init, output: &mut Output) -> Res
     let host = Host::open(common, init.out.as_deref())?;
     founder.prepare(&host, &others)?;
     let common = &host.connection(common);
-    let started = bootstrap(common, &host).await.and_then(|()| host.start());
+    let started = bootstrap(common, &host, &founder.join.names)
+        .await
+        .and_then(|()| host.start());
     started.map_err(|it| it.advice(RESUME))?;
     let (config, context) = (host.config.join(CONFIG), host.config.join(CONTEXT));
     let is_running =
@@ -308,7 +312,7 @@ fn certificates(configs: &[Config], authority: &Path) -> Vec<PathBuf> {
 }
 
 /// Bootstraps the cluster and installs its issuer. Only then does the host get its configuration.
-async fn bootstrap(common: &Common, host: &Host) -> Result<(), Failure> {
+async fn bootstrap(common: &Common, host: &Host, names: &[String]) -> Result<(), Failure> {
     let pending = host.config.join(PENDING);
     if !host.config.join(CONFIG).exists() {
         host.check(PENDING)?;
@@ -318,6 +322,10 @@ async fn bootstrap(common: &Common, host: &Host) -> Result<(), Failure> {
             let regions = RegionSettings::default().replicas_in(client.region(), REPLICAS);
             let pinned = KeyspaceSettings::new(&[]).regions(regions);
             Box::pin(client.alter_keyspace_with("default", &pinned)).await?;
+            if !names.is_empty() {
+                let change = SettingChange::new(ClusterSetting::TlsNames, Some(names.join(",")));
+                Box::pin(client.change_setting(&change, common.change_timeout())).await?;
+            }
             Ok(issuer::install(client, &ca).await.map(drop)?)
         });
         with_node(host, PENDING, installing).await?;

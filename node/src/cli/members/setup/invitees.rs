@@ -143,6 +143,16 @@ pub(crate) async fn invite(
     let mut site = task.machine.site;
     if !hosts.hosts.is_empty() {
         site.region = site.region.map(|it| region("--region", &it)).transpose()?;
+        let is_alike = |known: &&str| {
+            site.region
+                .as_ref()
+                .is_some_and(|it| it != known && it.eq_ignore_ascii_case(known))
+        };
+        if let Some(known) = topology.regions().into_iter().find(is_alike) {
+            return Err(Failure::usage(format!(
+                "--region differs from {known:?} only in case: use that name, or another one"
+            )));
+        }
         site = site.within(&topology)?;
     } else if site != Site::default() {
         let message = "--region, --zone, --host and --weight do not apply to the witness: name HOSTS, or use --witness-region";
@@ -165,6 +175,11 @@ pub(crate) async fn invite(
     let plan = plan(&topology, &invitees, &options, &statuses)?;
     let mut notes = plan.obstacles(|node| statuses.is_working(node)).sentences();
     notes.extend(unpinned.as_ref().map(Unpinned::note));
+    if invitees.iter().any(|it| it.site.weight == Some(0)) {
+        notes.push(
+            "the witness will store a replica of `system`, including the issuer's key".to_owned(),
+        );
+    }
     if plan.next.regions().len() == 2 && topology.regions().len() == 1 {
         notes.push("with two regions, an outage of one can stop changes of tokens, keyspaces and members in the other. Add a third with --witness HOST".to_owned());
     }
