@@ -50,10 +50,10 @@ pub(crate) fn attributes(attributes: &Attributes) -> BTreeMap<String, String> {
 }
 
 /// An attribute of a value.
-#[derive(Serialize, ToSchema)]
+#[derive(Serialize, serde::Deserialize, ToSchema)]
 pub(crate) struct Attribute {
-    name: String,
-    value: String,
+    pub(crate) name: String,
+    pub(crate) value: String,
 }
 
 /// Returns attributes as they are stored.

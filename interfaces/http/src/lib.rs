@@ -20,5 +20,5 @@ mod server;
 
 pub use cursor::{Cursor, ParseCursorError};
 pub use dunlin_front::{Cluster, Settings};
-pub use routes::BatchItem;
+pub use routes::{BatchItem, parse_transaction_item, transaction_result};
 pub use server::Server;

@@ -3,7 +3,7 @@
 use axum::http::header::{CONTENT_TYPE, ETAG, RETRY_AFTER, WWW_AUTHENTICATE};
 use axum::http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
 use axum::response::{IntoResponse, Response};
-use dunlin_client::{Counts, Error, Refusal, Stamp, Status};
+use dunlin_client::{Counts, Error, FailedItem, Refusal, Stamp, Status};
 use dunlin_front::web::BodyError;
 use dunlin_protocol::Forbidden;
 use dunlin_protocol::phrase::CLIENT_OVERLOADED;
@@ -55,6 +55,9 @@ pub(crate) struct Problem {
     /// The current value, if a condition failed and the request asked for it.
     #[serde(skip_serializing_if = "Option::is_none")]
     current: Option<Current>,
+    /// The items that have kept a transaction from committing.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    failed: Option<Vec<Failed>>,
     /// Pass this as `cursor` to resume a failed scan.
     #[serde(skip_serializing_if = "Option::is_none")]
     cursor: Option<String>,
@@ -65,6 +68,18 @@ pub(crate) struct Problem {
     #[serde(skip)]
     #[schema(ignore)]
     headers: HeaderMap,
+}
+
+/// An item of a transaction that has failed.
+#[derive(Clone, Debug, Serialize, ToSchema)]
+struct Failed {
+    /// Its position, from 0.
+    index: usize,
+    /// Why it has failed.
+    code: &'static str,
+    /// The current version, if a condition failed and the key has a value.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    version: Option<String>,
 }
 
 /// The value that made a condition fail.
@@ -191,6 +206,26 @@ impl Problem {
         }
     }
 
+    /// Lists the failed items of a transaction. If there are any, it is decided.
+    pub(crate) fn with_failed(mut self, failed: Vec<FailedItem>) -> Self {
+        let Some(first) = failed.first().map(|it| it.index) else {
+            return self;
+        };
+        let failed = failed.into_iter().map(|it| Failed {
+            index: it.index,
+            code: it.error.status().code(),
+            version: match it.error {
+                Error::Precondition { current, .. } if !current.is_zero() => {
+                    Some(current.to_string())
+                }
+                _ => None,
+            },
+        });
+        (self.failed, self.settled) = (Some(failed.collect()), Some(true));
+        self.headers.remove(ETAG);
+        self.at(&format!("items[{first}]"))
+    }
+
     /// Says where a list resumes.
     pub(crate) fn with_cursor(self, cursor: Option<String>) -> Self {
         Self { cursor, ..self }
@@ -298,6 +333,7 @@ impl From<Error> for Problem {
             operation_id,
             refused_with: None,
             current: shown,
+            failed: None,
             cursor: None,
             keyspace_changed: error.is_keyspace_changed().then_some(true),
             headers,

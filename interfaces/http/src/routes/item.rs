@@ -6,7 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use dunlin_client::{
     Attributes, Client, Consistency, Counts, Error, GetStream, Millis, Refusal, Stamp, Status,
-    Write, Written,
+    TransactionItem, Write, Written,
 };
 use dunlin_protocol::forms::field;
 use dunlin_protocol::{number_in, parse_duration, parse_ttl};
@@ -25,7 +25,7 @@ pub(super) const VALUE_BYTES: usize = 1 << 20;
 #[derive(Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub(super) struct Item {
-    /// What to do. Only the items of a batch have this field.
+    /// What to do. Only the items of a batch or transaction have this field.
     #[serde(default, deserialize_with = "field::optional_word")]
     pub(super) op: Option<Op>,
     /// Makes a write of a batch safe to retry, like the parameter of a single write.
@@ -57,6 +57,13 @@ pub(super) struct Item {
     /// Like `ttl`, but only if an `incr` or `append` creates the value.
     #[serde(default, deserialize_with = "field::text")]
     ttl_if_new: Option<String>,
+    /// In a transaction: when the value of a `put` expires, in milliseconds since 1970.
+    #[serde(default, deserialize_with = "field::integer::<_, u64, _>")]
+    expires_at_millis: Option<u64>,
+    /// In a transaction: the attributes of a `put`.
+    attributes: Option<BTreeMap<String, String>>,
+    /// The same as a list, in which names may repeat. It takes precedence over `attributes`.
+    exact_attributes: Option<Vec<Attribute>>,
     /// Writes only if the key has this version.
     if_version: Option<String>,
     /// Writes only if the key has this value.
@@ -96,6 +103,7 @@ pub(super) enum Op {
     Incr,
     Append,
     Expire,
+    Check,
 }
 
 impl Op {
@@ -167,6 +175,18 @@ impl<'a> ItemResult<'a> {
         }
     }
 
+    pub(super) fn of_transaction(result: &'a dunlin_client::ItemResult) -> Self {
+        match &result.found {
+            Some(it) => Self::of_read(&it.value, &it.attributes, it.version, it.expires_at),
+            None => Self {
+                status: if result.is_missing { 404 } else { 204 },
+                number: result.number,
+                version: result.version,
+                ..Self::default()
+            },
+        }
+    }
+
     pub(super) fn of_read(
         value: &'a [u8],
         attributes: &Attributes,
@@ -219,10 +239,46 @@ impl Item {
         }
     }
 
+    /// Checks an item of a transaction.
+    pub(super) fn in_transaction(mut self, client: &Client) -> Result<TransactionItem, Problem> {
+        if self.return_current {
+            return Err(Problem::invalid(
+                "a transaction has no `return_current`: its error has the current versions",
+            ));
+        }
+        if self.op.take_if(|it| *it == Op::Check).is_some() {
+            return Ok(TransactionItem::from(self.write(Op::Delete, client)?).without_change());
+        }
+        if self.op.take_if(|it| *it == Op::Put).is_none() {
+            return Ok(match self.check(client)? {
+                Task::Get(key) => client.get(key).into(),
+                Task::Write(write) => write.into(),
+            });
+        }
+        let expiry = self.expires_at_millis.take().map(Millis);
+        if expiry.is_some_and(|it| self.ttl.is_some() || !it.is_some() || it > Millis::MAX) {
+            return Err(Problem::invalid(
+                "`expires_at_millis` must be a time after 1970, and excludes `ttl`",
+            ));
+        }
+        let attributes: Vec<_> = match (self.exact_attributes.take(), self.attributes.take()) {
+            (Some(list), _) => list.into_iter().map(|it| (it.name, it.value)).collect(),
+            (None, object) => object.into_iter().flatten().collect(),
+        };
+        let write = self.write(Op::Put, client)?;
+        let write = attributes
+            .into_iter()
+            .fold(write, |write, (name, value)| write.attribute(name, value));
+        Ok(expiry.into_iter().fold(write, Write::expires_at).into())
+    }
+
     /// Returns the write that the fields describe.
     pub(super) fn write(self, op: Op, client: &Client) -> Result<Write, Problem> {
         if self.op.is_some() {
             return Err(Problem::invalid("the URL names the operation: omit `op`"));
+        }
+        if op == Op::Check {
+            return Err(Problem::invalid("only a transaction has the `op` `check`"));
         }
         self.check_fields(op)?;
         if self.ttl.is_some() && self.ttl_if_new.is_some() {
@@ -232,7 +288,7 @@ impl Item {
         let key = json::read("key", self.key, self.key_base64)?;
         let value = match op {
             Op::Put | Op::Append => json::read("value", self.value, self.value_base64)?,
-            Op::Get | Op::Delete | Op::Incr | Op::Expire => Bytes::new(),
+            Op::Check | Op::Get | Op::Delete | Op::Incr | Op::Expire => Bytes::new(),
         };
         if (self.if_greater || self.if_less) && number_in(&value).is_none() {
             let message = "only numbers are greater or less: use `if_after` for other values";
@@ -242,7 +298,7 @@ impl Item {
         let ttl = ttl.map_err(|error| Problem::invalid(format!("`ttl` {error}")))?;
         let mut write = match op {
             Op::Put => client.put(key, value),
-            Op::Get => return Err(Problem::invalid("`get` is not a write")),
+            Op::Get | Op::Check => return Err(Problem::invalid("this `op` is not a write")),
             Op::Delete => client.delete(key),
             Op::Incr => {
                 let write = client.increment(key, self.by.unwrap_or(1));
@@ -293,6 +349,14 @@ impl Item {
         if self.write_id.is_some() {
             return Err(Problem::invalid(
                 "only a write in an HTTP batch has the field `write_id`",
+            ));
+        }
+        if self.attributes.is_some()
+            || self.exact_attributes.is_some()
+            || self.expires_at_millis.is_some()
+        {
+            return Err(Problem::invalid(
+                "only a `put` in a transaction has `attributes` or `expires_at_millis`",
             ));
         }
         let has_value = self.value.is_some() || self.value_base64.is_some();

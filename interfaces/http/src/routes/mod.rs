@@ -26,6 +26,7 @@ mod post;
 mod readiness;
 mod scan;
 mod session;
+mod transact;
 mod unheeded;
 mod value;
 mod watch;
@@ -51,6 +52,7 @@ use crate::problem::{Problem, json_line};
 use access::Access;
 pub(crate) use audit::Remote;
 pub use batch::BatchItem;
+pub use transact::{parse_transaction_item, transaction_result};
 
 /// Default time limit of a request.
 const TIMEOUT: Duration = Duration::from_secs(5);
@@ -109,6 +111,10 @@ pub(crate) fn router(front: Front) -> Router {
             get(scan::list)
                 .post(post::post)
                 .delete(delete_prefix::delete_prefix),
+        )
+        .route(
+            "/v1/transactions/{keyspace}",
+            get(transact::transaction_outcome),
         )
         .route("/v1/hello/{keyspace}", get(hello::hello))
         .route("/v1/locks/{keyspace}", post(locks::post))

@@ -28,6 +28,8 @@ use crate::problem::Problem;
         super::delete_prefix::delete_prefix,
         super::post::batch,
         super::post::write,
+        super::transact::transact,
+        super::transact::transaction_outcome,
         super::locks::acquire,
         super::locks::renew,
         super::locks::release,
@@ -282,6 +284,7 @@ fn complete(document: &mut Value) {
     let paths = &mut document["paths"];
     paths["/v1/keyspaces"]["get"]["operationId"] = "list_keyspaces".into();
     paths["/v1/kv/{keyspace}:{op}"]["post"]["responses"]["200"]["headers"] = headers.clone();
+    paths["/v1/kv/{keyspace}:transact"]["post"]["responses"]["200"]["headers"] = headers.clone();
     let key = &mut paths["/v1/kv/{keyspace}/{key}"];
     key["delete"]["responses"]["204"]["headers"] = headers.clone();
     headers["ETag"] = header("The new version, in quotes");

@@ -30,11 +30,11 @@ use crate::receipt;
 use crate::request::{Query, Target, headers, operation_id, session};
 
 /// Maximum length of the JSON of a batch.
-const BATCH_LEN: usize = 8 << 20;
+pub(super) const BATCH_LEN: usize = 8 << 20;
 /// Maximum length of the JSON of a single write.
 const WRITE_LEN: usize = 2 << 20;
 /// What to do in place of the headers `If-Match` and `If-None-Match`.
-const IN_THE_BODY: &str = "conditions are fields of the body here, such as `if_version`";
+pub(super) const IN_THE_BODY: &str = "conditions are fields of the body here, such as `if_version`";
 
 /// A write that was applied.
 #[derive(Serialize, ToSchema)]
@@ -57,11 +57,17 @@ pub(super) async fn post(
     let target = Target::of(request.uri().path())?;
     let Some((keyspace, action)) = target.keyspace.rsplit_once(':') else {
         let message = "POST needs an action after the keyspace: `:batch`, `:put`, `:delete`, \
-                       `:incr`, `:append` or `:expire`";
+                       `:incr`, `:append`, `:expire` or `:transact`";
         return Err(Problem::http(StatusCode::METHOD_NOT_ALLOWED, message));
     };
     match action {
         "batch" => batch(app, &budget, keyspace, &rights, request).await,
+        "transact" => {
+            Box::pin(super::transact::transact(
+                app, &budget, keyspace, &rights, request,
+            ))
+            .await
+        }
         name => match Op::of_write(name) {
             Some(op) => write(app, &budget, keyspace, &rights, op, request).await,
             None => Err(unknown(request).await),

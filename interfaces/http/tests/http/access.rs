@@ -53,6 +53,8 @@ async fn each_request_needs_its_right() {
     let (reads, deletes) = (batch("get").to_string(), batch("delete").to_string());
     // Its answer is that the id has expired, at once.
     let outcome = format!("{KEY}?outcome=01JD7Z0M8T00000Q3WPNC2X5RV");
+    let decision = "/v1/transactions/default?outcome=01JD7Z0M8T00000Q3WPNC2X5RV";
+    let (transact, checks) = ("/v1/kv/default:transact", batch("check").to_string());
     let stream = &[("Accept", "application/x-ndjson")][..];
     let range = &[("Range", "bytes=299990-")][..];
     let (read, write, never) = (Some(Right::Read), Some(Right::Write), None);
@@ -95,6 +97,14 @@ async fn each_request_needs_its_right() {
         (("PUT", "/v1/kv/default/%6carge", &[], &large), write),
         (("DELETE", "/v1/kv/default/b", &[], b""), write),
         (("GET", &outcome, &[], b""), write),
+        (("GET", decision, &[], b""), write),
+        (("POST", transact, json, reads.as_bytes()), read),
+        (("POST", transact, json, checks.as_bytes()), write),
+        (("POST", transact, json, deletes.as_bytes()), write),
+        (
+            ("POST", "/v1/kv/system:transact", json, reads.as_bytes()),
+            never,
+        ),
         (("GET", "/v1/kv/system", &[], b""), never),
         (("GET", "/v1/kv/system/tokens", &[], b""), never),
         (("GET", "/v1/kv/%73ystem/tokens", &[], b""), never),

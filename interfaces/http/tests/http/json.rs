@@ -320,6 +320,8 @@ fn the_interface_describes_itself_and_its_cluster() {
         ("/v1/kv/{keyspace}", &["get"]),
         ("/v1/kv/{keyspace}:batch", &["post"]),
         ("/v1/kv/{keyspace}:{op}", &["post"]),
+        ("/v1/kv/{keyspace}:transact", &["post"]),
+        ("/v1/transactions/{keyspace}", &["get"]),
         ("/v1/cluster", &["get"]),
         ("/healthz", &["get"]),
         ("/readyz", &["get"]),

@@ -21,6 +21,7 @@ mod revocation;
 mod sessions;
 mod streams;
 mod time_limits;
+mod transactions;
 mod unheeded;
 mod watches;
 mod write_ids;

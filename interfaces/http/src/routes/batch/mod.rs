@@ -47,9 +47,17 @@ pub(super) struct Batch {
     items: Vec<Item>,
 }
 
-/// Reads no more items than a batch may have. An item takes a hundred times the memory of `{}`.
 fn read_items<'de, D: Deserializer<'de>>(from: D) -> Result<Vec<Item>, D::Error> {
-    struct Items;
+    read_at_most(from, "batch", MAX_ITEMS)
+}
+
+/// Reads no more items than `what` may have. An item takes a hundred times the memory of `{}`.
+pub(super) fn read_at_most<'de, D: Deserializer<'de>>(
+    from: D,
+    what: &'static str,
+    max: usize,
+) -> Result<Vec<Item>, D::Error> {
+    struct Items(&'static str, usize);
     impl<'de> Visitor<'de> for Items {
         type Value = Vec<Item>;
 
@@ -58,20 +66,21 @@ fn read_items<'de, D: Deserializer<'de>>(from: D) -> Result<Vec<Item>, D::Error>
         }
 
         fn visit_seq<A: SeqAccess<'de>>(self, mut all: A) -> Result<Vec<Item>, A::Error> {
-            let items = std::iter::from_fn(|| all.next_element().transpose()).take(MAX_ITEMS);
+            let Self(what, max) = self;
+            let items = std::iter::from_fn(|| all.next_element().transpose()).take(max);
             let items = items.collect::<Result<Vec<_>, _>>()?;
             let mut count = items.len();
-            while count >= MAX_ITEMS && all.next_element::<IgnoredAny>()?.is_some() {
+            while count >= max && all.next_element::<IgnoredAny>()?.is_some() {
                 count += 1;
             }
-            if count > MAX_ITEMS {
-                let message = format!("a batch has at most {MAX_ITEMS} items, not {count}");
+            if count > max {
+                let message = format!("a {what} has at most {max} items, not {count}");
                 return Err(A::Error::custom(message));
             }
             Ok(items)
         }
     }
-    from.deserialize_seq(Items)
+    from.deserialize_seq(Items(what, max))
 }
 
 impl Batch {
