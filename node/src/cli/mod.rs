@@ -115,6 +115,8 @@ fn send<'a>(common: &'a Common, request: Request, output: &'a mut Output) -> Run
         Request::Put(put) => Box::pin(key::put(common, put, output)),
         Request::Get(get) => Box::pin(key::get(common, get, output)),
         Request::Batch(batch) => Box::pin(batch::run(common, batch, output)),
+        Request::Transact(task) => Box::pin(data::transact::run(common, task, output)),
+        Request::TransactionOutcome(id) => Box::pin(data::transact::outcome(common, id, output)),
         Request::Delete(delete) => Box::pin(delete::run(common, delete, output)),
         Request::Edit(change) => Box::pin(edit::run(common, change, output)),
         Request::Outcome(outcome) => Box::pin(key::outcome(common, outcome, output)),

@@ -67,9 +67,13 @@ impl TryFrom<RawBatch> for Batch {
     }
 }
 
-pub(crate) async fn run(common: &Common, batch: Batch, output: &mut Output) -> Result<(), Failure> {
-    let file = batch.file.filter(|file| file.as_os_str() != "-");
-    let (input, name): (Box<dyn Read + Send>, _) = match file {
+/// Opens a file or stdin, and returns its name too.
+pub(super) async fn open(
+    common: &Common,
+    file: Option<PathBuf>,
+) -> Result<(Box<dyn Read + Send>, String), Failure> {
+    let file = file.filter(|file| file.as_os_str() != "-");
+    Ok(match file {
         Some(path) => {
             let name = path.display().to_string();
             let cannot = |error| Failure::local(format!("cannot read {name}: {error}"));
@@ -80,7 +84,11 @@ pub(crate) async fn run(common: &Common, batch: Batch, output: &mut Output) -> R
             return Err(Failure::usage("name a file: the shell reads stdin itself"));
         }
         None => (Box::new(io::stdin()), "stdin".to_owned()),
-    };
+    })
+}
+
+pub(crate) async fn run(common: &Common, batch: Batch, output: &mut Output) -> Result<(), Failure> {
+    let (input, name) = open(common, batch.file).await?;
     with_client(common, async |client| {
         run_items(client, batch.level, read_lines(input), &name, output).await
     })
@@ -88,7 +96,7 @@ pub(crate) async fn run(common: &Common, batch: Batch, output: &mut Output) -> R
 }
 
 /// Reads lines on a thread of their own, so that results are printed while a pipe is silent.
-fn read_lines(input: impl Read + Send + 'static) -> mpsc::Receiver<io::Result<Vec<u8>>> {
+pub(super) fn read_lines(input: impl Read + Send + 'static) -> mpsc::Receiver<io::Result<Vec<u8>>> {
     let (sender, lines) = mpsc::channel(READ_AHEAD);
     tokio::task::spawn_blocking(move || {
         for line in Lines::new(BufReader::new(input), MAX_LINE) {
@@ -158,7 +166,7 @@ async fn run_items(
 }
 
 /// The error for a line that is no item.
-fn no_item(file: &str, number: u64, line: &[u8], why: &str) -> Failure {
+pub(super) fn no_item(file: &str, number: u64, line: &[u8], why: &str) -> Failure {
     // The parser of JSON counts the lines of one item.
     let why = why.replace(" at line 1 column ", " at column ");
     let line = line.trim_ascii();

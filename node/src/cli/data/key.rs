@@ -148,16 +148,24 @@ pub(crate) async fn outcome(
                 )
             }
             Ok(None) => output.result("not-applied", [("outcome", "not-applied".into())]),
-            Err(error) if error.status() == Status::OutcomeUnknown => {
-                if !output.is_json() {
-                    output.line("unknown")?;
-                }
-                Err(Failure::from(error).fact("outcome", "unknown"))
-            }
-            Err(error) => Err(error.into()),
+            Err(error) => outcome_failure(error, output),
         }
     })
     .await
+}
+
+/// Reports an outcome query that has failed.
+pub(super) fn outcome_failure(
+    error: dunlin_client::Error,
+    output: &mut Output,
+) -> Result<(), Failure> {
+    if error.status() != Status::OutcomeUnknown {
+        return Err(error.into());
+    }
+    if !output.is_json() {
+        output.line("unknown")?;
+    }
+    Err(Failure::from(error).fact("outcome", "unknown"))
 }
 
 fn settling_time(common: &Common) -> Duration {

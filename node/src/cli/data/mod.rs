@@ -8,5 +8,6 @@ pub(crate) mod key;
 pub(crate) mod receipt;
 pub(crate) mod scan;
 pub(crate) mod terms;
+pub(crate) mod transact;
 pub(crate) mod values;
 pub(crate) mod watch;

@@ -189,6 +189,7 @@ pub(crate) enum RawTask {
     #[command(visible_aliases = ["del", "rm"])]
     Delete(crate::cli::data::delete::RawDelete),
     Batch(crate::cli::data::batch::RawBatch),
+    Transact(crate::cli::data::transact::Transact),
     Cas(RawCas),
     #[command(aliases = ["inc", "incrby"])]
     Incr(crate::cli::data::edit::RawIncr),
@@ -558,12 +559,18 @@ pub(crate) struct RawCas {
 #[derive(clap::Args, Debug)]
 #[command(after_help = "\
 Examples:
-  dunlin outcome greeting 01JD7Z0M8T00000Q3WPNC2X5RV")]
+  dunlin outcome greeting 01JD7Z0M8T00000Q3WPNC2X5RV
+  dunlin outcome --transaction 01JD7Z0M8T00000Q3WPNC2X5RV")]
 pub(crate) struct RawOutcome {
     /// Key, 1 to 4,096 bytes
-    pub(crate) key: OsString,
+    #[arg(required_unless_present = "transaction")]
+    pub(crate) key: Option<OsString>,
     /// Operation id from the write's error, or the UUID that the write was sent with
-    pub(crate) op_id: String,
+    #[arg(required_unless_present = "transaction")]
+    pub(crate) op_id: Option<String>,
+    /// Ask about the transaction with this id instead. With --json, also prints its results
+    #[arg(long, value_name = "ID", conflicts_with_all = ["key", "op_id"])]
+    pub(crate) transaction: Option<String>,
 }
 
 /// Check a node's data for damage, or compare the replicas of a cluster

@@ -74,6 +74,8 @@ pub(crate) enum Request {
     Get(Get),
     Delete(crate::cli::data::delete::Delete),
     Batch(crate::cli::data::batch::Batch),
+    Transact(crate::cli::data::transact::Transact),
+    TransactionOutcome(OpId),
     Edit(Edit),
     Scan(crate::cli::data::scan::Scan),
     Watch(crate::cli::data::watch::Watch),
@@ -243,6 +245,11 @@ impl TryFrom<Args> for Command {
             }
             RawTask::Export(raw) => Task::Request(Request::Export(raw.try_into()?)),
             RawTask::Import(raw) => Task::Request(Request::Import(raw.try_into()?)),
+            RawTask::Transact(task) => Task::Request(Request::Transact(task)),
+            RawTask::Outcome(RawOutcome {
+                transaction: Some(id),
+                ..
+            }) => Task::Request(Request::TransactionOutcome(op_id("--transaction", &id)?)),
             RawTask::Outcome(raw) => Task::Request(Request::Outcome(raw.try_into()?)),
             RawTask::Setup(task) => Task::Request(Request::Setup(task)),
             RawTask::Bench(raw) => Task::Request(Request::Bench(raw.try_into()?)),
@@ -519,8 +526,8 @@ impl TryFrom<RawOutcome> for Outcome {
 
     fn try_from(raw: RawOutcome) -> Result<Self, Failure> {
         Ok(Self {
-            key: key(raw.key)?,
-            op_id: op_id("OP_ID", &raw.op_id)?,
+            key: key(raw.key.unwrap_or_default())?,
+            op_id: op_id("OP_ID", &raw.op_id.unwrap_or_default())?,
         })
     }
 }

@@ -7,7 +7,7 @@ const GROUPS: [(&str, &str); 7] = [
     ("Getting started", "dev init chaos shell"),
     (
         "Keys",
-        "put get delete cas incr append expire scan batch watch lock outcome",
+        "put get delete cas incr append expire scan batch transact watch lock outcome",
     ),
     ("Files and backups", "cp import export backup restore"),
     ("Monitoring", "status top ring verify bench"),
