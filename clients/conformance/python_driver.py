@@ -62,7 +62,8 @@ def _sum(number: int | None) -> str | None:
 
 def _failure(error: DunlinError) -> Fields:
     in_doubt = isinstance(error, dunlin.OutcomeUnknown)
-    return {"error": {"code": error.code, "in_doubt": in_doubt, "message": str(error)}}
+    fields: Fields = {"code": error.code, "in_doubt": in_doubt, "message": str(error)}
+    return {"error": fields | {"failed_items": error.failed_items}}
 
 
 def _item_answer(item: Fields, result: Entry | Written | DunlinError | None) -> Fields:
@@ -73,10 +74,22 @@ def _item_answer(item: Fields, result: Entry | Written | DunlinError | None) -> 
     return {"ok": result and _entry(result)}
 
 
-async def _batch(db: AsyncClient, items: list[Fields]) -> list[Fields]:
+async def _batch(db: AsyncClient, items: list[Fields], is_atomic: bool) -> list[Fields]:
     operations = [getattr(dunlin.op, it["op"])(**_arguments(it)) for it in items]
-    results = await db.batch(operations, return_errors=True)
+    results = (
+        await db.transact(operations)
+        if is_atomic
+        else await db.batch(operations, return_errors=True)
+    )
     return [_item_answer(*pair) for pair in zip(items, results, strict=True)]
+
+
+async def _update_many(db: AsyncClient, items: list[Fields], **options: Any) -> None:
+    def change(item: Fields, old: bytes | None) -> bytes | None:
+        return {"get": old, "append": (old or b"") + item.get("value", b"")}.get(item["op"])
+
+    keys = [it["key"] for it in items]
+    await db.update_many(keys, lambda *old: list(map(change, items, old)), **options)
 
 
 async def _scan(db: AsyncClient, command: Fields) -> list[Fields]:
@@ -146,8 +159,10 @@ class Interpreter:
             case "update":
                 suffix = arguments.pop("value")
                 await db.update(change=lambda old: (old or b"") + suffix, **arguments)
-            case "batch":
-                return await _batch(db, command["items"])
+            case "batch" | "transact" as method:
+                return await _batch(db, command["items"], method == "transact")
+            case "update_many":
+                await _update_many(db, **arguments)
             case "scan":
                 return await _scan(db, command)
             case "upload":

@@ -17,6 +17,8 @@ type Error struct {
 	// Cause is the last error of a write in doubt. errors.Is does not match its code, so that such
 	// a write never looks like a definite failure.
 	Cause *Error
+	// FailedItems has the positions of the ops that have kept a transaction from committing.
+	FailedItems []int
 
 	wrapped error
 }

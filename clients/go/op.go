@@ -10,7 +10,7 @@ import (
 // Forever is the TTL of a value that never expires, or an unlimited wait for a lock.
 const Forever time.Duration = math.MaxInt64
 
-// An Op is an item of a [Client.Batch].
+// An Op is an item of a [Client.Batch] or [Client.Transact].
 type Op struct {
 	verb       string
 	key        string

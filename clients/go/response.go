@@ -22,12 +22,13 @@ type response struct {
 
 // A problem is an error as a node sends it.
 type problem struct {
-	Status  int    `json:"status"`
-	Code    string `json:"code"`
-	Detail  string `json:"detail"`
-	InDoubt *bool  `json:"in_doubt"`
-	Settled bool   `json:"settled"`
-	Retry   string `json:"retry"`
+	Status  int                   `json:"status"`
+	Code    string                `json:"code"`
+	Detail  string                `json:"detail"`
+	InDoubt *bool                 `json:"in_doubt"`
+	Settled bool                  `json:"settled"`
+	Retry   string                `json:"retry"`
+	Failed  []struct{ Index int } `json:"failed"`
 }
 
 func (p problem) failure(writes bool) *failure {
@@ -35,9 +36,13 @@ func (p problem) failure(writes bool) *failure {
 		return &failure{kind: unusable, err: errorf("VERSION_MISMATCH",
 			"the node is too old, so upgrade it to 0.1.2 or later. It said: %s", p.Detail)}
 	}
+	var failed []int
+	for _, item := range p.Failed {
+		failed = append(failed, item.Index)
+	}
 	return &failure{
 		kind:     answered,
-		err:      &Error{Code: p.Code, Detail: p.Detail},
+		err:      &Error{Code: p.Code, Detail: p.Detail, FailedItems: failed},
 		status:   p.Status,
 		mayApply: writes && p.InDoubt != nil && *p.InDoubt,
 		settled:  p.Settled,

@@ -9,6 +9,8 @@ import { acquire, type Lock, type LockOptions } from "./lock.js";
 import { Mutation } from "./mutation.js";
 import { download, get, type Download } from "./read.js";
 import { scan, type ScanOptions } from "./scan.js";
+import { transact, updateMany } from "./transaction.js";
+import type { ManyUpdater, TransactionItem, TransactionResult } from "./transaction.js";
 import type {
   AppendOptions,
   Bytes,
@@ -112,6 +114,27 @@ export class Keyspace {
   ): Promise<{ [Index in keyof Items]: BatchResult<Items[Index]> }> {
     const results = await batch(this.#scope, items, options);
     return results as { [Index in keyof Items]: BatchResult<Items[Index]> };
+  }
+
+  /**
+   * Applies up to 100 items on different keys atomically, and returns a result for each. If any
+   * item fails, nothing changes, and the error has their positions in `failedItems`.
+   */
+  async transact<const Items extends readonly TransactionItem[]>(
+    items: Items,
+    options: CallOptions = {},
+  ): Promise<{ [Index in keyof Items]: TransactionResult<Items[Index]> }> {
+    const results = await transact(this.#scope, items, options);
+    return results as { [Index in keyof Items]: TransactionResult<Items[Index]> };
+  }
+
+  /** Like `update`, for up to 100 keys atomically. A value that stays the same is not written. */
+  async updateMany(
+    keys: readonly Bytes[],
+    change: ManyUpdater,
+    options: UpdateOptions = {},
+  ): Promise<(Buffer | null)[]> {
+    return updateMany(this.#scope, keys.map(keyBytes), change, options);
   }
 
   /** Yields entries in key order, and fetches pages as needed. A scan is not a snapshot. */

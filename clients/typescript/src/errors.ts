@@ -5,6 +5,8 @@ export class DunlinError extends Error {
   readonly code: string;
   /** Whether the write may have been applied, or may be applied later. */
   readonly inDoubt: boolean;
+  /** The positions of the items that have kept a transaction from committing. */
+  failedItems: readonly number[] = [];
 
   constructor(code: string, message: string, options?: { cause?: unknown; inDoubt?: boolean }) {
     super(message, options);

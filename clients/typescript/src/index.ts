@@ -4,6 +4,7 @@ export { DunlinError, hasCode } from "./errors.js";
 export type { Lock, LockOptions } from "./lock.js";
 export type { Download } from "./read.js";
 export type { ScanOptions } from "./scan.js";
+export type { ManyUpdater, TransactionItem, TransactionResult } from "./transaction.js";
 export type * from "./types.js";
 export type { UpdateOptions, Updater } from "./update.js";
 export type { Change, Watch, WatchOptions } from "./watch.js";

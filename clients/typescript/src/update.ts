@@ -44,12 +44,17 @@ export async function update(
       await Call.run(scope, serial, (call) => write(call, mutation));
       return mutation.value ?? null;
     } catch (cause) {
-      if (!hasCode(cause, "PRECONDITION_FAILED")) throw cause;
-      if (whole.left() === 0) {
-        const message = "every attempt conflicted with another write: retry, or raise `timeout`";
-        throw new DunlinError("PRECONDITION_FAILED", message, { cause });
-      }
+      await afterConflict(whole, round, cause);
     }
-    await sleep(backoff(round, 4, 200), options.signal);
   }
+}
+
+/** Backs off before an update's next round. Throws after any other error, or at the deadline. */
+export async function afterConflict(whole: Call, round: number, cause: unknown): Promise<void> {
+  if (!hasCode(cause, "PRECONDITION_FAILED")) throw cause;
+  if (whole.left() === 0) {
+    const message = "every attempt conflicted with another write: retry, or raise `timeout`";
+    throw new DunlinError("PRECONDITION_FAILED", message, { cause });
+  }
+  await sleep(backoff(round, 4, 200), whole.signal);
 }

@@ -1,4 +1,4 @@
-import { VERSION } from "./encoding.js";
+import { VERSION, type Query } from "./encoding.js";
 import { MAX_ATTEMPT_MILLIS, type Call } from "./link/call.js";
 import type { WriteId } from "./link/clock.js";
 import type { Response } from "./link/response.js";
@@ -22,13 +22,26 @@ export function write(
   id?: WriteId,
 ): Promise<Written> {
   if ((mutation.value?.length ?? 0) > MAX_RETRIED_BYTES) return sendOnce(call, mutation);
+  const attempt = (node: URL, query: Query) => {
+    const request = mutation.request(call, query);
+    return call.send(node, request, request.method === "PUT" ? readStored : readWritten);
+  };
+  return withId(call, attempt, attempts, id);
+}
+
+/** Retries a request under a write id, which `attempt` gets as query parameters. */
+export function withId<T>(
+  call: Call,
+  attempt: (node: URL, query: Query) => Promise<T>,
+  attempts = new Attempts(true),
+  id?: WriteId,
+): Promise<T> {
   const { link, keyspace } = call.scope;
   return call.retry(async (node) => {
     id ??= link.clock.generate(await call.estimate(node));
     const query = { write_id: id.text, elapsed_millis: id.elapsedMillis() };
-    const request = mutation.request(call, query);
     try {
-      return await call.send(node, request, request.method === "PUT" ? readStored : readWritten);
+      return await attempt(node, query);
     } catch (error) {
       if (error instanceof Failure) {
         link.clock.noteError(keyspace, error.code);

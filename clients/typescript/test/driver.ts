@@ -51,7 +51,14 @@ function showEntry(entry: Entry | null) {
 
 function showError(error: unknown) {
   if (!(error instanceof DunlinError)) throw error;
-  return { error: { code: error.code, in_doubt: error.inDoubt, message: error.message } };
+  return {
+    error: {
+      code: error.code,
+      in_doubt: error.inDoubt,
+      message: error.message,
+      failed_items: error.failedItems,
+    },
+  };
 }
 
 function showResult(result: BatchResult, op?: string) {
@@ -128,6 +135,23 @@ async function run(command: Command): Promise<unknown> {
     case "batch": {
       const results = await db.batch(command.items.map(itemOf), options);
       return results.map((result, index) => showResult(result, command.items[index]?.op));
+    }
+    case "transact": {
+      const results = await db.transact(command.items.map(itemOf), options);
+      return results.map((value, index) =>
+        showResult({ status: "fulfilled", value }, command.items[index]?.op),
+      );
+    }
+    case "update_many": {
+      const change = (values: (Buffer | null)[]) =>
+        values.map((old, index) => {
+          const item = required(command.items[index]);
+          if (item.op !== "append") return item.op === "get" ? old : null;
+          return Buffer.concat([old ?? Buffer.alloc(0), required(decode(item.value))]);
+        });
+      const keys = command.items.map((it) => required(decode(it.key)));
+      await db.updateMany(keys, change, { ...options, keepTtl: command.keep_ttl });
+      return null;
     }
     case "scan": {
       const { limit, reverse, keys_only: keysOnly } = command;

@@ -14,7 +14,7 @@ import httpx
 
 from . import _settings
 from ._base import BaseClient, described
-from ._core import forms, operations, queueing
+from ._core import forms, operations, queueing, transactions
 from ._core.download import Download
 from ._core.forms import Key, Level, Value
 from ._core.lock import Holder
@@ -89,6 +89,8 @@ class AsyncClient(BaseClient):
     update = _method(operations.update)
     settle = _method(operations.settle)
     batch = _method(operations.batch)
+    transact = _method(transactions.transact)
+    update_many = _method(transactions.update_many)
     get_many = _method(operations.get_many)
     put_many = _method(operations.put_many)
     delete_many = _method(operations.delete_many)

@@ -15,7 +15,7 @@ import httpx
 
 from . import _settings
 from ._base import BaseClient, described
-from ._core import forms, operations
+from ._core import forms, operations, transactions
 from ._core.download import Download
 from ._core.forms import Key, Level, Value
 from ._core.lock import Holder
@@ -105,6 +105,8 @@ class Client(BaseClient):
     update = _method(operations.update)
     settle = _method(operations.settle)
     batch = _method(operations.batch)
+    transact = _method(transactions.transact)
+    update_many = _method(transactions.update_many)
     get_many = _method(operations.get_many)
     put_many = _method(operations.put_many)
     delete_many = _method(operations.delete_many)

@@ -15,6 +15,8 @@ class DunlinError(Exception):
 
     keyspace_changed: bool = False
     """Whether the name no longer refers to the keyspace with which the call began."""
+    failed_items: Sequence[int] = ()
+    """The positions of the items that have kept a transaction from committing."""
     _is_permanent: bool = False
     """Whether TLS handshakes have failed, so that waiting is of no use."""
     _problem: Mapping[str, Any] = {}
@@ -77,6 +79,7 @@ class OutcomeUnknown(DunlinError):
 
     keyspace: str = ""
     key: str = ""
+    """Empty for a transaction."""
     idempotency_key: str | None = None
     """The idempotency key of the write, or `None` if it had none."""
     operation_id: str | None = None
@@ -151,6 +154,7 @@ def error_in(problem: Mapping[str, Any]) -> DunlinError:
     """Returns the exception for an error in the JSON of a node."""
     error = error_of(problem["code"], problem.get("detail", ""), problem.get("status"))
     error._problem = problem
+    error.failed_items = [it["index"] for it in problem.get("failed", ())]
     error.keyspace_changed = problem.get("keyspace_changed") is True
     if isinstance(error, OutcomeUnknown):
         error.operation_id = problem.get("operation_id")

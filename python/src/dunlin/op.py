@@ -1,4 +1,4 @@
-"""The items of `Client.batch`. Each function has the arguments of the method with its name."""
+"""The items of `batch` and `transact`. Each has the arguments of the method with its name."""
 
 from __future__ import annotations
 
@@ -59,6 +59,11 @@ class Item:
 def get(key: Key) -> Item:
     """Reads a key. The result is an `Entry`, or `None`."""
     return Item("get", forms.checked_key(key), None, {})
+
+
+def check(key: Key, **conditions: Unpack[Conditions]) -> Item:
+    """Makes a transaction depend on a key that it does not change. The result has its version."""
+    return Item("check", forms.checked_key(key), None, _conditions(conditions, Conditions), True)
 
 
 def put(

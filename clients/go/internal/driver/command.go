@@ -84,6 +84,8 @@ func (c command) op() dunlin.Op {
 		return dunlin.PutOp(key, c.Value, c.options()...)
 	case "delete":
 		return dunlin.DeleteOp(key, c.options()...)
+	case "check":
+		return dunlin.CheckOp(key, c.options()...)
 	case "incr":
 		return dunlin.IncrOp(key, c.by(), c.options()...)
 	}
@@ -96,7 +98,10 @@ func answer(result any, err error) object {
 	}
 	e := &dunlin.Error{Code: "LOCAL"}
 	errors.As(err, &e)
-	return object{"error": object{"code": e.Code, "in_doubt": e.InDoubt, "message": err.Error()}}
+	return object{"error": object{
+		"code": e.Code, "in_doubt": e.InDoubt, "message": err.Error(),
+		"failed_items": e.FailedItems,
+	}}
 }
 
 func entry(e dunlin.Entry) object {
@@ -125,4 +130,11 @@ func sum(s dunlin.Sum, err error) (any, error) {
 		return nil, err
 	}
 	return strconv.FormatInt(s.Value, 10), nil
+}
+
+func (c command) ops() (ops []dunlin.Op) {
+	for _, item := range c.Items {
+		ops = append(ops, item.op())
+	}
+	return ops
 }

@@ -65,7 +65,13 @@ func (d *driver) run(c command) (any, error) {
 		_, err := db.Update(ctx, key, change, c.options()...)
 		return nil, err
 	case "batch":
-		return batch(ctx, db, c.Items), nil
+		results, _ := db.Batch(ctx, c.ops()...)
+		return itemAnswers(c.Items, results), nil
+	case "transact":
+		results, err := db.Transact(ctx, c.ops()...)
+		return itemAnswers(c.Items, results), err
+	case "update_many":
+		return nil, updateMany(ctx, db, c)
 	case "scan":
 		return scan(ctx, db, c)
 	case "upload":
@@ -150,12 +156,24 @@ func (d *driver) parallel(items []command) []object {
 	return answers
 }
 
-func batch(ctx context.Context, db *dunlin.Client, items []command) []object {
-	ops, answers := make([]dunlin.Op, len(items)), make([]object, len(items))
-	for i, item := range items {
-		ops[i] = item.op()
+func updateMany(ctx context.Context, db *dunlin.Client, c command) error {
+	var keys []string
+	for _, item := range c.Items {
+		keys = append(keys, string(item.Key))
 	}
-	results, _ := db.Batch(ctx, ops...)
+	_, err := db.UpdateMany(ctx, keys, func(values [][]byte) ([][]byte, error) {
+		for i, item := range c.Items {
+			if values[i] = append(values[i], item.Value...); item.Op == "delete" {
+				values[i] = nil
+			}
+		}
+		return values, nil
+	}, c.options()...)
+	return err
+}
+
+func itemAnswers(items []command, results []dunlin.Result) []object {
+	answers := make([]object, len(items))
 	for i, result := range results {
 		switch items[i].Op {
 		case "get":

@@ -10,6 +10,7 @@ export interface Problem {
   in_doubt?: boolean;
   settled?: boolean;
   retry?: string;
+  failed?: { index: number }[];
 }
 
 type Step = "same" | "new" | "fail";
@@ -70,19 +71,21 @@ export class Failure extends DunlinError {
     return new Failure(code, message, isAmbiguous(status) ? TRANSPORT.lost : { next: "fail" });
   }
 
-  static problem({ status, code, detail, in_doubt, settled, retry }: Problem): Failure {
+  static problem({ status, code, detail, in_doubt, settled, retry, failed }: Problem): Failure {
     if (code === "INVALID_ARGUMENT" && in_doubt === undefined) {
       const message = `this client needs Dunlin 0.1.2 or later: upgrade the node (${detail})`;
       const row: Row = { next: "same", fromNode: true, hopeless: true, avoid: true };
       return new Failure("VERSION_MISMATCH", message, row);
     }
-    return new Failure(code, detail, {
+    const failure = new Failure(code, detail, {
       next: retry === "same" || retry === "new" ? retry : "fail",
       doubt: in_doubt ? "set" : settled ? "clear" : undefined,
       fromNode: true,
       hopeless: code === "UNAVAILABLE",
       avoid: status >= 500,
     });
+    if (Array.isArray(failed)) failure.failedItems = failed.map((it) => it.index);
+    return failure;
   }
 }
 

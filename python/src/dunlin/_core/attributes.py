@@ -95,6 +95,14 @@ def headers(attributes: Mapping[str, str]) -> dict[str, str]:
     return {_EXACT: urlencode(encoded)}
 
 
+def to_json(sent: Mapping[str, str]) -> list[dict[str, str]]:
+    """Converts the result of `headers` to the field `exact_attributes`."""
+    pairs = [(name.removeprefix(_PREFIX), text) for name, text in sent.items()]
+    if _EXACT in sent:
+        pairs = parse_qsl(sent[_EXACT], keep_blank_values=True)
+    return [{"name": name, "value": text} for name, text in pairs]
+
+
 def needs_plain_headers(error: DunlinError) -> bool:
     """Whether a node of release 0.1.0 has refused the result of `through_proxies`."""
     return error.code == "INVALID_ARGUMENT" and f"has no header {_EXACT}" in error.detail

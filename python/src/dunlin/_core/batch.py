@@ -45,6 +45,8 @@ def groups(items: Iterable[Item]) -> Iterator[list[Item]]:
     for item in items:
         if not isinstance(item, Item):
             raise TypeError(f"the items of a batch come from dunlin.op, not {type(item).__name__}")
+        if item.op == "check":
+            raise TypeError("a check protects no other item of a batch: use `transact`")
         group.append(item)
         size += _size(item)
         if len(group) == _GROUP_ITEMS or size >= _GROUP_BYTES:

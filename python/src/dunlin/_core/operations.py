@@ -196,6 +196,7 @@ async def settle(scope: Scope, doubt: OutcomeUnknown) -> str | None:
     """Resolves an unknown outcome: returns the write's version, or `None` if it will never apply.
 
     Call it within two minutes of the write. Raises `OutcomeUnknown` if the outcome stays unknown.
+    For a transaction, it returns the highest version among the results.
     """
     if (op_id := doubt.idempotency_key or doubt.operation_id) is None:
         raise doubt
@@ -235,7 +236,7 @@ async def batch(
     return results
 
 
-def _many(keys: Iterable[Key]) -> Iterable[Key]:
+def many(keys: Iterable[Key]) -> Iterable[Key]:
     if isinstance(keys, str | bytes):
         raise TypeError("`keys` is one key, whose letters would count as keys: put it in a list")
     return keys
@@ -245,7 +246,7 @@ async def get_many(
     scope: Scope, keys: Iterable[Key], *, level: Level | None = None
 ) -> list[bytes | None]:
     """Returns the values of any number of keys in their order, with `None` for a missing one."""
-    results = await batch(scope, map(op.get, _many(keys)), level=level)
+    results = await batch(scope, map(op.get, many(keys)), level=level)
     return [it.value if isinstance(it, Entry) else None for it in results]
 
 
@@ -290,7 +291,7 @@ async def put_many(
 
 async def delete_many(scope: Scope, keys: Iterable[Key], *, level: Level | None = None) -> int:
     """Deletes any number of keys as `put_many` stores them, and returns their number."""
-    return await _write_many(scope, _many(keys), op.delete, level)
+    return await _write_many(scope, many(keys), op.delete, level)
 
 
 async def count(scope: Scope, prefix: Key = "", **options: Unpack[Range]) -> int:

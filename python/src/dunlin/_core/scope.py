@@ -131,10 +131,12 @@ class Scope:
     async def outcome(self, key: str, op_id: str) -> str | None:
         """Returns the version that a write has made. After `None`, it is never applied."""
         request = self.request("GET", f"/{forms.escaped(key)}", None)
+        if not key:
+            request.path = f"/v1/transactions/{forms.escaped(self.keyspace)}"
         request.query["outcome"] = op_id
         request.is_whole = lambda answer: "applied" in answer.json()
-        version: str | None = (await self.read(request, key)).json().get("version")
-        return version
+        told = (await self.read(request, key)).json()
+        return max((it.get("version") for it in told.get("results", [told])), default=None)
 
     def trial(
         self, item: Item, level: Level | None, op_id: str | None = None, size: int | None = 0

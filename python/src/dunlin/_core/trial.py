@@ -72,7 +72,7 @@ class Trial:
         if error.keyspace_changed and not self.pin.is_fixed:
             # The name had changed before this call began.
             return Next.BEGIN_ANEW if owns_id else Next.REPEAT
-        if error.code in _DECIDED:
+        if error.code in _DECIDED or error.failed_items:
             self.doubt = None
         if owns_id and self.doubt is None and error.code in (*WRONG_TIME, "NOT_APPLIED"):
             return Next.BEGIN_ANEW

@@ -3,6 +3,7 @@ package dunlin;
 import static java.nio.charset.StandardCharsets.ISO_8859_1;
 import static java.nio.charset.StandardCharsets.UTF_8;
 
+import com.google.gson.JsonArray;
 import com.google.gson.JsonObject;
 import java.net.URLDecoder;
 import java.net.http.HttpHeaders;
@@ -61,16 +62,30 @@ record Attributes(List<Map.Entry<String, String>> pairs) {
 
   private static Attributes decode(String form) throws Failure {
     try {
-      return new Attributes(
-          Stream.of(form.split("&"))
-              .map(pair -> pair.split("=", 2))
-              .filter(pair -> pair.length == 2)
-              .map(
-                  it -> Map.entry(URLDecoder.decode(it[0], UTF_8), URLDecoder.decode(it[1], UTF_8)))
-              .toList());
+      return parse(form);
     } catch (IllegalArgumentException e) {
       throw Failure.foreign("invalid attributes");
     }
+  }
+
+  static Attributes parse(String form) {
+    return new Attributes(
+        Stream.of(form.split("&"))
+            .map(pair -> pair.split("=", 2))
+            .filter(pair -> pair.length == 2)
+            .map(it -> Map.entry(URLDecoder.decode(it[0], UTF_8), URLDecoder.decode(it[1], UTF_8)))
+            .toList());
+  }
+
+  JsonArray toJson() {
+    var list = new JsonArray();
+    for (var pair : pairs) {
+      var json = new JsonObject();
+      json.addProperty("name", pair.getKey());
+      json.addProperty("value", pair.getValue());
+      list.add(json);
+    }
+    return list;
   }
 
   String encode() {

@@ -1,14 +1,19 @@
 package dunlin;
 
+import java.util.Arrays;
+import java.util.List;
+
 /** A failed call. Check {@link #inDoubt} before you repeat a write. */
 public final class DunlinException extends RuntimeException {
   private static final long serialVersionUID = 1;
 
   private final String code;
+  private final int[] failedItems;
 
-  DunlinException(String code, String detail, Throwable cause) {
+  DunlinException(String code, String detail, Throwable cause, int... failedItems) {
     super(detail + " [" + code + "]", cause);
     this.code = code;
+    this.failedItems = failedItems;
   }
 
   static DunlinException invalid(String detail) {
@@ -18,6 +23,11 @@ public final class DunlinException extends RuntimeException {
   /** Returns the stable code, such as {@code PRECONDITION_FAILED} or {@code CANCELLED}. */
   public String code() {
     return code;
+  }
+
+  /** Returns the positions of the items that have kept a transaction from committing. */
+  public List<Integer> failedItems() {
+    return Arrays.stream(failedItems).boxed().toList();
   }
 
   /** Returns whether the write may have been applied, or may be applied later. */

@@ -33,6 +33,8 @@ final class Failure extends Exception {
 
   boolean responded;
 
+  private int[] failedItems = {};
+
   /** Later calls should start at another node. */
   boolean unhealthy;
 
@@ -113,6 +115,13 @@ final class Failure extends Exception {
             : new Failure(code, json.text("detail"), next, null);
     failure.inDoubt = json.flag("in_doubt");
     failure.settled = json.flag("settled");
+    if (json.has("failed")) {
+      var failed = json.list("failed");
+      failure.failedItems = new int[failed.size()];
+      for (int i = 0; i < failed.size(); i++) {
+        failure.failedItems[i] = (int) failed.get(i).number("index");
+      }
+    }
     failure.responded = true;
     failure.unhealthy = old || json.number("status") >= 500;
     failure.failFast = old || code.equals("UNAVAILABLE");
@@ -133,7 +142,7 @@ final class Failure extends Exception {
   }
 
   DunlinException toException(boolean callInDoubt) {
-    var error = new DunlinException(code, getMessage(), getCause());
+    var error = new DunlinException(code, getMessage(), getCause(), failedItems);
     String detail = "the write may have been applied, so read the key before you repeat it: ";
     return callInDoubt
         ? new DunlinException("OUTCOME_UNKNOWN", detail + getMessage(), error)

@@ -7,6 +7,7 @@ import java.util.Objects;
 import java.util.Optional;
 import java.util.OptionalLong;
 import java.util.function.Function;
+import java.util.function.UnaryOperator;
 import java.util.stream.Stream;
 import java.util.stream.StreamSupport;
 
@@ -117,7 +118,7 @@ public sealed class Keyspace permits Dunlin {
    */
   public Optional<Bytes> update(
       Bytes key, Function<Optional<Bytes>, Bytes> change, Option... options) {
-    return new Update(scope, key, options).run(change);
+    return new Update(scope, options).run(key, change);
   }
 
   /** Updates a text key. */
@@ -132,6 +133,24 @@ public sealed class Keyspace permits Dunlin {
    */
   public List<Result> batch(List<Op> items) {
     return Batch.run(scope, List.copyOf(items));
+  }
+
+  /**
+   * Applies up to 100 items on different keys atomically, and returns a result for each. If any
+   * item fails, nothing changes: see {@link DunlinException#failedItems}. The level is always
+   * serial.
+   */
+  public List<Result> transact(List<Op> items) {
+    return Transaction.run(scope, List.copyOf(items)).results();
+  }
+
+  /**
+   * Like {@link #update}, for up to 100 keys atomically. {@code change} returns a value for each
+   * key, or an empty {@code Optional} for none. A value that stays the same is not written.
+   */
+  public List<Optional<Bytes>> updateMany(
+      List<Bytes> keys, UnaryOperator<List<Optional<Bytes>>> change, Option... options) {
+    return new Update(scope, options).runMany(List.copyOf(keys), change);
   }
 
   /** Returns a lazy stream, which needs no closing. Each page gets the whole timeout. */

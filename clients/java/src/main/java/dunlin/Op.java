@@ -6,7 +6,7 @@ import java.util.Set;
 import java.util.stream.Collectors;
 import java.util.stream.Stream;
 
-/** An immutable item of a {@link Keyspace#batch}. */
+/** An immutable item of a {@link Keyspace#batch} or {@link Keyspace#transact}. */
 public final class Op {
   private static final Set<String> PUT = conditionsAnd("ttl", "expires_at_millis", "attributes");
   private static final Set<String> DELETE = conditionsAnd();
@@ -37,6 +37,11 @@ public final class Op {
   /** Reads a key. */
   public static Op get(Bytes key) {
     return new Op("get", key, null, Set.of());
+  }
+
+  /** Makes a transaction depend on a key that it does not change. The result has its version. */
+  public static Op check(Bytes key, Option... conditions) {
+    return new Op("check", key, null, DELETE, conditions);
   }
 
   /** Stores a value. */

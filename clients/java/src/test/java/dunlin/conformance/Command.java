@@ -97,6 +97,7 @@ record Command(JsonObject json) {
       case "get" -> Op.get(bytes("key"));
       case "put" -> Op.put(bytes("key"), bytes("value"), options());
       case "delete" -> Op.delete(bytes("key"), options());
+      case "check" -> Op.check(bytes("key"), options());
       case "incr" -> Op.increment(bytes("key"), number("by", 1), options());
       default -> throw new IllegalArgumentException(text("op"));
     };

@@ -38,6 +38,7 @@ import java.util.HashMap;
 import java.util.HexFormat;
 import java.util.List;
 import java.util.Map;
+import java.util.Optional;
 import java.util.OptionalLong;
 import java.util.concurrent.Callable;
 import java.util.concurrent.CompletableFuture;
@@ -81,7 +82,16 @@ public final class Driver {
       return Collections.singletonMap("ok", action.call());
     } catch (DunlinException e) {
       return Map.of(
-          "error", Map.of("code", e.code(), "in_doubt", e.inDoubt(), "message", e.getMessage()));
+          "error",
+          Map.of(
+              "code",
+              e.code(),
+              "in_doubt",
+              e.inDoubt(),
+              "message",
+              e.getMessage(),
+              "failed_items",
+              e.failedItems()));
     }
   }
 
@@ -101,6 +111,7 @@ public final class Driver {
       case "append" -> view(command).append(key, value, options);
       case "update" ->
           view(command).update(key, old -> old.map(it -> join(it, value)).orElse(value), options);
+      case "update_many" -> updateMany(view(command), command.items().toList(), options);
       case "session" ->
           sessions.put(
               command.text("name"),
@@ -120,7 +131,8 @@ public final class Driver {
       case "get" -> db.get(key).map(Driver::entry).orElse(null);
       case "put" -> db.put(key, command.bytes("value"), options);
       case "incr" -> sum(db.increment(key, command.number("by", 1), options));
-      case "batch" -> batch(db, command.items().toList());
+      case "batch" -> batch(db, command.items().toList(), false);
+      case "transact" -> batch(db, command.items().toList(), true);
       case "scan" -> db.scan(command.scan()).map(Driver::entry).toList();
       case "upload" -> {
         try (InputStream in = Files.newInputStream(Path.of(command.text("path")))) {
@@ -156,9 +168,28 @@ public final class Driver {
     return command.has("session") ? db.withSession(sessions.get(command.text("session"))) : db;
   }
 
-  private static Object batch(Keyspace db, List<Command> items) throws Exception {
+  private static void updateMany(Keyspace db, List<Command> items, Option... options) {
+    db.updateMany(
+        items.stream().map(it -> it.bytes("key")).toList(),
+        values -> {
+          for (int i = 0; i < items.size(); i++) {
+            Command item = items.get(i);
+            if (item.text("op").equals("append")) {
+              values.set(
+                  i, Optional.of(join(values.get(i).orElse(Bytes.of("")), item.bytes("value"))));
+            } else if (item.text("op").equals("delete")) {
+              values.set(i, Optional.empty());
+            }
+          }
+          return values;
+        },
+        options);
+  }
+
+  private static Object batch(Keyspace db, List<Command> items, boolean atomic) throws Exception {
+    var ops = items.stream().map(Command::op).toList();
     List<Object> answers = new ArrayList<>();
-    for (Result result : db.batch(items.stream().map(Command::op).toList())) {
+    for (Result result : atomic ? db.transact(ops) : db.batch(ops)) {
       String op = items.get(answers.size()).text("op");
       answers.add(answer(() -> item(op, result.orThrow())));
     }

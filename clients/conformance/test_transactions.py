@@ -1,0 +1,66 @@
+"""A transaction applies once, as a whole or not at all."""
+
+from typing import Any
+
+from dunlin.testing import Faults
+
+from driver import Driver, command, ok, refusal
+from keyspace import Keyspace
+from proxy import Proxy
+
+PAY = [command("incr", key="a", by="-1", min="0"), command("incr", key="b", by="1")]
+
+
+def gets(keys: str) -> list[dict[str, Any]]:
+    return [command("get", key=key) for key in keys]
+
+
+def test_transfers_are_exact_under_lost_replies(
+    db: Driver, keyspace: Keyspace, proxy: Proxy, faults: Faults
+) -> None:
+    db.connect(timeout=30_000)
+    db("transact", items=[command("put", key="a", value="9"), command("put", key="b", value="0")])
+    update = command("update_many", items=[command("append", key=it, value="x") for it in "cd"])
+    items = [command("transact", items=PAY), command("transact", items=gets("ab")), update] * 4
+    with faults.lose_reply(only="writes", count=6):
+        results = [ok(it) for it in db("parallel", items=items)]
+    assert proxy.lost_writes >= 1
+    assert sorted(ok(b) for _, b in results[::3]) == ["1", "2", "3", "4"]
+    assert {sum(int(ok(it)["value"]) for it in read) for read in results[1::3]} == {9}
+    assert keyspace.contents() == {b"a": b"5", b"b": b"4", b"c": b"xxxx", b"d": b"xxxx"}
+
+
+def test_failed_items_are_listed_even_after_a_lost_reply(
+    db: Driver, keyspace: Keyspace, faults: Faults
+) -> None:
+    with faults.lose_reply(only="writes", count=1):
+        answer = db.ask("transact", items=[*PAY, command("check", key="c", if_present=True)])
+    assert refusal(answer) == "PRECONDITION_FAILED"
+    assert answer["error"]["failed_items"] == [0, 2]
+    assert keyspace.contents() == {}
+
+
+def test_a_transaction_has_limits(db: Driver, keyspace: Keyspace) -> None:
+    puts = [command("put", key=str(it), value="") for it in range(101)]
+    for items in ([], puts, puts[:1] * 2):
+        assert db.refusal("transact", items=items) == "INVALID_ARGUMENT"
+    large = [command("put", key=it, value=bytes(256 << 10)) for it in "abcd"]
+    assert db.refusal("transact", items=large) == "VALUE_TOO_LARGE"
+    assert keyspace.contents() == {}
+    db("transact", items=large[:3], level="one")
+    *found, missing = map(ok, db("transact", items=gets("abcd")))
+    assert [it["value"] for it in found] == [bytes(256 << 10)] * 3 and missing is None
+
+
+def test_update_many_changes_only_what_its_function_does(db: Driver, keyspace: Keyspace) -> None:
+    first = command("put", key="a", value=b"\xff", ttl=600_000, attributes={"by": "é &"})
+    db("transact", items=[first, *(command("put", key=it, value="") for it in "bcd")])
+    before = [ok(it) for it in db("transact", items=gets("ac"))]
+    appends = [command("append", key=it, value="x") for it in "abe"]
+    items = [*appends, command("delete", key="d"), *gets("cf")]
+    db("update_many", items=items, keep_ttl=True, ttl=900_000)
+    a, b, c, e = map(ok, db("transact", items=gets("abce")))
+    assert a["attributes"] == {"by": "é &"} and c == before[1]
+    assert a["expires_at_millis"] == before[0]["expires_at_millis"] < e["expires_at_millis"]
+    assert b["expires_at_millis"] is None
+    assert keyspace.contents() == {b"a": b"\xffx", b"b": b"x", b"c": b"", b"e": b"x"}
