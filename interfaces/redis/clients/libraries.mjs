@@ -58,7 +58,7 @@ await assert.rejects(other.lock("report", 60_000));
 await (await lock.extend(60_000)).unlock();
 await other.lock("report", 60_000);
 
-const keyv = createKeyv(urls[1], { throwOnErrors: true });
+const keyv = createKeyv(urls[0], { throwOnErrors: true });
 await keyv.setMany([{ key: "a", value: 1 }, { key: "b", value: [2], ttl: 60_000 }]);
 assert.deepEqual(await keyv.getMany(["a", "b", "c"]), [1, [2], undefined]);
 

@@ -85,21 +85,24 @@ CALL = "redis.setresp(%d) return redis.pcall(unpack(ARGV))"
 UNORDERED = ["KEYS", "HKEYS", "HVALS", "SMEMBERS", "SUNION", "SINTER", "SDIFF", "SPOP", "SRANDMEMBER", "ZRANDMEMBER"]
 
 
-def pipeline(random: Random, family: str) -> list[list[str]]:
+def pipeline(random: Random, family: str, is_atomic: bool) -> list[list[str]]:
     keys = random.sample(["a", "b", "fg"], random.choice([1, 1, 3]))
     is_plain, templates = random.random() < 0.8, TEMPLATES
     if family in COLLECTIONS:
         templates = f"{COLLECTIONS[family]},{ANY_TYPE}".split(",")
         templates += templates[:1] * (len(templates) // 3)
+    if is_atomic:
+        templates = [*templates, "RENAME|RENAMENX key key", "MSETNX key value key value"]
 
     def fill(template: str) -> list[str]:
         choices, key = {**CHOICES, "key": keys, "other": keys}, random.choice(keys)
         may_call = family in COLLECTIONS and template not in OUTSIDE_TRANSACTIONS
         is_script = may_call and "key" in template and random.random() < 0.15
-        if is_script or "other" in template and not is_plain:
+        if not is_atomic and (is_script or "other" in template and not is_plain):
             choices |= {"key": [key], "other": [key]}
         words = [random.choice(choices.get(it, it.split("|"))) for it in template.split()]
-        return ["EVAL", CALL % random.choice([2, 3]), "1", key, *words] if is_script else words
+        declared = [str(len(choices["key"])), *choices["key"]]
+        return ["EVAL", CALL % random.choice([2, 3]), *declared, *words] if is_script else words
 
     def draw(templates: list[str], count: int) -> list[list[str]]:
         return [fill(it) for it in random.choices(templates, k=count)]
@@ -107,7 +110,7 @@ def pipeline(random: Random, family: str) -> list[list[str]]:
     if is_plain:
         return draw(templates + OUTSIDE_TRANSACTIONS, random.choice([1, 1, 2, 12]))
     watch = []
-    if len(keys) == 1 and random.random() < 0.5:
+    if (is_atomic or len(keys) == 1) and random.random() < 0.5:
         templates = [it for it in templates if "key" in it]
         watch = [["WATCH", *keys], *draw(templates, 1)]
     end = random.choice(["EXEC"] * 5 + ["DISCARD"])
@@ -138,7 +141,7 @@ def normal(name: str, reply: tuple[str, Any], began: float) -> tuple[str, Any]:
 def replies(server: Connection, commands: list[list[str]], began: float) -> list[Any]:
     found, queued = [], []
     for words, reply in zip(commands, server.send(commands), strict=True):
-        name = words[4] if words[0] == "EVAL" and "unpack" in words[1] else words[0]
+        name = words[3 + int(words[2])] if words[0] == "EVAL" and "unpack" in words[1] else words[0]
         if reply == ("+", "QUEUED"):
             queued.append(name)
         if name == "EXEC" and isinstance(reply[1], list):
@@ -151,12 +154,13 @@ def replies(server: Connection, commands: list[list[str]], began: float) -> list
 @pytest.mark.parametrize("family", ["string", *COLLECTIONS])
 def test_replies_are_those_of_valkey(cluster: Cluster, valkey: int, family: str, seed: int) -> None:
     random, began = Random(seed), time.time()
-    ours, theirs = Connection(port_of(cluster, 1)), Connection(valkey)
+    is_atomic = seed % 4 < 2
+    ours, theirs = Connection(port_of(cluster, 0 if is_atomic else 1)), Connection(valkey)
     for server in [ours, theirs]:
         assert server.send([["HELLO", str(2 + seed % 2)], ["FLUSHDB"]])[1] == ("+", "OK")
     ours.send([["DUNLIN.LEVEL", "quorum" if seed % 3 == 2 else "default"]])
     for _ in range(250):
-        commands = pipeline(random, family)
+        commands = pipeline(random, family, is_atomic)
         found, expected = replies(ours, commands, began), replies(theirs, commands, began)
         print(commands, expected)
         for command, one, other in zip(commands, found, expected, strict=True):

@@ -73,6 +73,23 @@ def test_redis_py(cluster: Cluster, urls: list[str], protocol: int) -> None:
     assert clients[0].mget("locked", "watched", "lock") == [b"40", b"40", None]
 
 
+def test_default_pipeline(cluster: Cluster, urls: list[str]) -> None:
+    client = redis.from_url(urls[0])
+
+    def transfer(_: int) -> object:
+        return sum(client.pipeline().decr("ada").incr("bob").execute())
+
+    assert while_a_node_dies(cluster, transfer, 60) == [0] * 60
+    assert client.pipeline().get("ada").get("bob").execute() == [b"-60", b"60"]
+
+
+def test_sliding_window_on_two_keys(cluster: Cluster, urls: list[str]) -> None:
+    store = limits.storage.storage_from_string(urls[0])
+    limiter = limits.strategies.STRATEGIES["sliding-window-counter"](store)
+    hits = while_a_node_dies(cluster, lambda _: limiter.hit(limits.parse("50/hour"), "ada"), 80)
+    assert hits.count(True) == 50
+
+
 @pytest.mark.parametrize("strategy", ["fixed-window", "moving-window"])
 def test_limits(cluster: Cluster, urls: list[str], strategy: str) -> None:
     stores = map(limits.storage.storage_from_string, urls)
@@ -88,7 +105,7 @@ def test_django(cluster: Cluster, urls: list[str]) -> None:
         "default": "django.core.cache.backends.redis.RedisCache",
         "other": "django_redis.cache.RedisCache",
     }
-    config = {name: {"BACKEND": it, "LOCATION": urls[1]} for name, it in backends.items()}
+    config = {name: {"BACKEND": it, "LOCATION": urls[0]} for name, it in backends.items()}
     settings.configure(SECRET_KEY="test", CACHES=config)
     django.setup()
     from django.contrib.sessions.backends.cache import SessionStore

@@ -10,8 +10,10 @@ pub struct Config {
     pub databases: Vec<String>,
     /// The consistency of connections that choose none.
     pub consistency: Option<Consistency>,
-    /// Whether commands that are atomic across keys in Redis run key by key, instead of failing.
+    /// Whether commands that are atomic across keys in Redis run key by key.
     pub splits: bool,
+    /// Whether they otherwise fail, even if the cluster has transactions.
+    pub refuses: bool,
     /// Whether a listener runs Lua scripts.
     pub has_scripts: bool,
     /// Whether increments refuse stored numbers that Redis refuses.
@@ -26,6 +28,7 @@ impl Default for Config {
             databases: vec!["default".to_owned()],
             consistency: None,
             splits: false,
+            refuses: false,
             has_scripts: false,
             has_strict_integers: false,
             max_value_len: 16 << 20,

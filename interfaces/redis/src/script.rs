@@ -26,14 +26,14 @@ pub(crate) trait Scripts: Send + Sync {
     /// Fails if the script does not compile.
     fn check(&self, owner: String, source: Bytes) -> Boxed<'_, Result<(), Reply>>;
 
-    /// Runs a script on a copy of its key's state. A large heap counts towards `budget`.
+    /// Runs a script on one state for each distinct key. A large heap counts towards `budget`.
     fn run(
         &self,
         call: Arc<Call>,
-        state: State,
+        states: Vec<State>,
         cx: Context,
         budget: Budget,
-    ) -> Boxed<'_, Result<(State, Reply), Reply>>;
+    ) -> Boxed<'_, Result<(Vec<State>, Reply), Reply>>;
 }
 
 /// An `EVAL`.
@@ -46,8 +46,9 @@ pub(crate) struct Call {
     /// The token or certificate. Owners share no interpreter.
     pub(crate) owner: String,
     pub(crate) source: Bytes,
-    /// All of them are the same key.
     pub(crate) keys: Vec<Bytes>,
+    /// Each of them once, sorted.
+    pub(crate) distinct_keys: Vec<Bytes>,
     pub(crate) arguments: Vec<Bytes>,
     /// The error for commands that write, if the script may only read.
     pub(crate) write_refusal: Option<Reply>,

@@ -28,6 +28,9 @@ pub(crate) use state::{Change, Context, Entry, Expiry, State, is_over_limit, typ
 pub(crate) use strings::{Guard, Set};
 pub(crate) use table::{COMMANDS, Command, Control, Fold, Form, Local, Whole};
 
+use bytes::Bytes;
+use dunlin_protocol::transaction::MAX_KEYS;
+
 use crate::resp::Reply;
 
 pub(crate) const SYNTAX: Reply = Reply::error("ERR syntax error");
@@ -36,6 +39,19 @@ const OVERFLOW: Reply = Reply::error("ERR increment or decrement would overflow"
 
 pub(crate) fn integer(word: &[u8]) -> Result<i64, Reply> {
     crate::resp::integer(word).ok_or(NOT_AN_INTEGER)
+}
+
+/// Returns each key once, sorted. Fails if they are too many for a transaction.
+pub(crate) fn distinct<'a>(keys: impl IntoIterator<Item = &'a Bytes>) -> Result<Vec<Bytes>, Reply> {
+    let mut sorted = Vec::new();
+    for key in keys {
+        match sorted.binary_search(key) {
+            Ok(_) => {}
+            Err(_) if sorted.len() == MAX_KEYS => return Err(state::TRANSACTION_TOO_WIDE),
+            Err(at) => sorted.insert(at, key.clone()),
+        }
+    }
+    Ok(sorted)
 }
 
 pub(crate) fn wrong_arity(name: &str) -> Reply {

@@ -18,6 +18,9 @@ pub(super) const COLLECTION_TOO_LONG: Reply =
     Reply::error("ERR list, set or sorted set exceeds maximum allowed size (256 KiB)");
 pub(super) const TOO_MANY_KEYS: Reply =
     Reply::error("ERR this command takes at most 100 keys, with 4 MiB in total");
+pub(super) const TRANSACTION_TOO_WIDE: Reply = Reply::error(
+    "ERR a transaction, script or atomic command takes at most 100 keys: send fewer at once",
+);
 pub(super) const TOO_MANY_PICKS: Reply =
     Reply::error("ERR a negative count can ask for at most 100000 members");
 pub(super) const NEEDS_UPGRADE: Reply = Reply::error(
@@ -27,11 +30,12 @@ pub(super) const NEEDS_UPGRADE: Reply = Reply::error(
 /// Returns whether a command has hit a limit that Redis does not have. Its transaction or script
 /// must then have no effect.
 pub(crate) fn is_over_limit(reply: &Reply) -> bool {
-    static LIMITS: [Reply; 6] = [
+    static LIMITS: [Reply; 7] = [
         TOO_LONG,
         HASH_TOO_LONG,
         COLLECTION_TOO_LONG,
         TOO_MANY_KEYS,
+        TRANSACTION_TOO_WIDE,
         TOO_MANY_PICKS,
         NEEDS_UPGRADE,
     ];

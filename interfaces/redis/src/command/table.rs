@@ -6,7 +6,7 @@ use bytes::Bytes;
 use dunlin_protocol::Right;
 use dunlin_protocol::hash::HashEdit;
 
-use super::collections::{Evaluate, Keys, Request, algebra, lists, ranges, sets, sorted};
+use super::collections::{Evaluate, Keys, Request, algebra, keys, lists, ranges, sets, sorted};
 use super::expiry::{Expire, Unit};
 use super::hashes::HashOp;
 use super::strings::{self, Answer, Guard, Set};
@@ -29,7 +29,7 @@ type Parse = fn(Arguments<'_>) -> Result<Op, Reply>;
 pub(crate) enum Form {
     /// An [`Op`] for each key.
     Keyed(Fold, Parse),
-    /// A [`Request`] on lists, sets or sorted sets.
+    /// A [`Request`] on lists, sets or sorted sets, or one whose keys depend on each other.
     Collection(Keys, Evaluate),
     Script {
         is_named: bool,
@@ -48,10 +48,8 @@ pub(crate) enum Fold {
     /// All arguments are keys.
     Sum,
     List,
-    /// Keys and values take turns. The operator may allow several keys.
+    /// Keys and values take turns.
     Pairs,
-    /// The same, for a command that makes no sense unless it is atomic.
-    AtomicPairs,
 }
 
 /// Commands that the front end answers itself, also in a transaction.
@@ -90,8 +88,6 @@ pub(crate) enum Whole {
     Flush,
     FlushAll,
     Keys,
-    Rename,
-    RenameIfAbsent,
     Scan,
 }
 
@@ -126,14 +122,17 @@ impl Command {
         }
     }
 
-    /// Parses a request on one key, and returns that key too.
+    /// Parses a request that is one [`Op`], and returns its first key too.
     pub(crate) fn single<'a>(
         &self,
         words: &'a [Bytes],
         now: i64,
     ) -> Result<(&'a Bytes, Op), Reply> {
         Ok(match self.form {
-            Form::Collection(keys, _) => (keys.first(words), Request::new(self, words)?.into_op()?),
+            Form::Collection(keys, _) => (
+                keys.first(words),
+                Op::Collection(Request::new(self, words)?.into()),
+            ),
             _ => (&words[1], self.parse(&words[1..], now)?),
         })
     }
@@ -160,12 +159,7 @@ impl Fold {
             _ if words.len().is_multiple_of(2) => {
                 return Err(wrong_arity(Keyword::of(&words[0]).as_str()));
             }
-            Self::AtomicPairs if words.len() > 3 => {
-                return Err(Reply::error(
-                    "CROSSSLOT Dunlin is atomic for one key, so MSETNX takes only one",
-                ));
-            }
-            Self::Pairs | Self::AtomicPairs => 2,
+            Self::Pairs => 2,
         };
         Ok(words[1..].chunks(len))
     }
@@ -335,7 +329,9 @@ pub(crate) static COMMANDS: &[Command] = &[
     edit("ltrim", 4, Keys::One, lists::trim),
     keyed("mget", -2, Right::Read, Fold::List, |_| Ok(Op::GetIfString)),
     keyed("mset", -3, Right::Write, Fold::Pairs, Set::parse),
-    keyed("msetnx", -3, Right::Write, Fold::AtomicPairs, set_if_absent),
+    edit("msetnx", -3, Keys::Pairs, |it, words| {
+        Ok(keys::create_all(it, words))
+    }),
     control("multi", 1, Control::Multi),
     write("persist", 2, |_| Ok(Op::Persist)),
     write("pexpire", -3, |it| Expire::parse(it, Unit::Millis)),
@@ -345,8 +341,8 @@ pub(crate) static COMMANDS: &[Command] = &[
     write("psetex", 4, |it| Set::parse_expiring(it, Unit::Millis)),
     read("pttl", 2, |_| Ok(Op::Ttl(Unit::Millis))),
     control("quit", -1, Control::Quit),
-    whole("rename", 3, Right::Write, Whole::Rename),
-    whole("renamenx", 3, Right::Write, Whole::RenameIfAbsent),
+    edit("rename", 3, Keys::Two, keys::rename::<true>),
+    edit("renamenx", 3, Keys::Two, keys::rename::<false>),
     control("reset", 1, Control::Reset),
     edit("rpop", -2, Keys::One, lists::pop::<false>),
     edit("rpoplpush", 3, Keys::Two, lists::transfer),

@@ -1,4 +1,4 @@
-//! Runs Lua scripts on threads of their own, against a copy of one key's state.
+//! Runs Lua scripts on threads of their own, against copies of their keys' states.
 //!
 //! `sandbox.rs` is one interpreter with its limits, and `sandbox.lua` is all that a script can
 //! reach. `library.rs` has its helpers. `values.rs` converts between Lua's values and replies,
@@ -40,7 +40,7 @@ const NO_MEMORY: Reply =
     Reply::error("OOM the script does not fit into redis.memory_bytes now. Nothing was changed");
 const NO_THREAD: Reply = Reply::error("TRYAGAIN the node cannot start a thread for scripts");
 
-type Ran = Result<(State, Reply), Reply>;
+type Ran = Result<(Vec<State>, Reply), Reply>;
 type Work = Box<dyn FnOnce(&mut Sandbox) -> Ran + Send>;
 
 struct Job {
@@ -104,14 +104,20 @@ impl Scripts for Interpreters {
         boxed(async move {
             check_len(&source)?;
             let compile =
-                move |it: &mut Sandbox| it.compile(&source).map(|_| (State::default(), Reply::OK));
+                move |it: &mut Sandbox| it.compile(&source).map(|_| (Vec::new(), Reply::OK));
             self.submit(owner, Box::new(compile)).await.map(drop)
         })
     }
 
-    fn run(&self, call: Arc<Call>, state: State, cx: Context, budget: Budget) -> Boxed<'_, Ran> {
+    fn run(
+        &self,
+        call: Arc<Call>,
+        states: Vec<State>,
+        cx: Context,
+        budget: Budget,
+    ) -> Boxed<'_, Ran> {
         let owner = call.owner.clone();
-        let work = move |sandbox: &mut Sandbox| run_within(sandbox, &call, &state, cx, &budget);
+        let work = move |sandbox: &mut Sandbox| run_within(sandbox, &call, &states, cx, &budget);
         boxed(self.submit(owner, Box::new(work)))
     }
 }
@@ -121,11 +127,11 @@ impl Scripts for Interpreters {
 fn run_within(
     sandbox: &mut Sandbox,
     call: &Arc<Call>,
-    state: &State,
+    states: &[State],
     cx: Context,
     budget: &Budget,
 ) -> Ran {
-    let mut run = |heap| match sandbox.run(call.clone(), state.clone(), cx, heap) {
+    let mut run = |heap| match sandbox.run(call.clone(), states.to_vec(), cx, heap) {
         Err(abort) if heap < MAX_MEMORY && abort == exceeded("memory") => None,
         ran => Some(ran),
     };
@@ -184,11 +190,12 @@ mod tests {
                 owner: String::new(),
                 source: format!("return #('a'):rep({len})").into(),
                 keys: Vec::new(),
+                distinct_keys: Vec::new(),
                 arguments: Vec::new(),
                 write_refusal: None,
             };
             let cx = Context::default();
-            let ran = scripts.run(call.into(), State::default(), cx, budget.clone());
+            let ran = scripts.run(call.into(), Vec::new(), cx, budget.clone());
             ran.await.map(|it| it.1)
         };
         assert_eq!(run(9_000_000).await, Ok(Reply::Integer(9_000_000)));

@@ -48,7 +48,7 @@ struct Current(Rc<RefCell<Option<Run>>>);
 
 struct Run {
     call: Arc<Call>,
-    state: State,
+    states: Vec<State>,
     cx: Context,
     /// What `redis.setresp` has chosen.
     dialect: Dialect,
@@ -197,10 +197,10 @@ impl Sandbox {
     pub(super) fn run(
         &mut self,
         call: Arc<Call>,
-        state: State,
+        states: Vec<State>,
         cx: Context,
         heap: usize,
-    ) -> Result<(State, Reply), Reply> {
+    ) -> Result<(Vec<State>, Reply), Reply> {
         let script = self.compile(&call.source)?;
         if self.lua.used_memory() > KEPT_BYTES {
             self.lua.gc_collect().map_err(Reply::err)?;
@@ -219,7 +219,7 @@ impl Sandbox {
             dialect: Dialect::Resp2,
             is_read_only: split_shebang(&call.source)?.0,
             call,
-            state,
+            states,
             cx,
             instructions: 0,
             heap,
@@ -239,7 +239,7 @@ impl Sandbox {
         }
         .reply(&returned.map_err(|_| exceeded("memory"))?, 0);
         Ok((
-            run.state,
+            run.states,
             reply.ok_or_else(|| exceeded("the size and depth of a reply"))?,
         ))
     }
@@ -346,35 +346,41 @@ impl Run {
         if is_over_limit(&reply) {
             return Err(self.abort(reply));
         }
-        if reply.weight(usize::MAX) > MAX_MEMORY {
+        let entries = self.states.iter().filter_map(|it| it.entry.as_ref());
+        let held: usize = entries.map(|it| it.value.len()).sum();
+        if reply.weight(usize::MAX) > MAX_MEMORY || held > MAX_MEMORY.max(self.cx.max_value_len) {
             return Err(self.abort(exceeded("memory")));
         }
         Ok(reply)
     }
 
-    fn check_key(&mut self, key: &Bytes) -> Result<(), Reply> {
-        if Some(key) != self.call.keys.first() {
-            return Err(self.abort(Reply::error(
-                "CROSSSLOT a script can access only KEYS[1]. Nothing was changed",
-            )));
-        }
-        Ok(())
+    /// Returns the index of a key's state.
+    fn place(&mut self, key: &Bytes) -> Result<usize, Reply> {
+        let place = self.call.distinct_keys.binary_search(key);
+        place.map_err(|_| {
+            self.abort(Reply::error(
+                "CROSSSLOT a script can access only the keys in KEYS. Nothing was changed",
+            ))
+        })
     }
 
     fn each_key(&mut self, command: &Command, fold: Fold, words: &[Bytes]) -> Result<Reply, Reply> {
         let mut replies = Vec::new();
         for part in fold.parts(words).map_err(|error| self.abort(error))? {
-            self.check_key(&part[0])?;
+            let at = self.place(&part[0])?;
             let op = command.parse(part, self.cx.now)?;
-            replies.push(op.apply(&mut self.state, &self.cx));
+            replies.push(op.apply(&mut self.states[at], &self.cx));
         }
         Ok(fold.join(replies))
     }
 
     fn collection(&mut self, command: &Command, words: &[Bytes]) -> Result<Reply, Reply> {
         let request = Request::new(command, words)?;
-        request.keys.iter().try_for_each(|it| self.check_key(it))?;
+        request
+            .keys
+            .iter()
+            .try_for_each(|it| self.place(it).map(drop))?;
         self.cx.seed = self.cx.seed.wrapping_add(1);
-        request.apply(std::slice::from_mut(&mut self.state), &self.cx)
+        request.apply_among(&self.call.distinct_keys, &mut self.states, &self.cx)
     }
 }

@@ -5,7 +5,7 @@ use dunlin_protocol::Right;
 
 use super::Session;
 use crate::command::{
-    COMMANDS, Command, Control, Fold, Form, Glob, Keys, Keyword, Local, Whole, wrong_arity,
+    COMMANDS, Command, Control, Fold, Form, Glob, Keys, Keyword, Local, wrong_arity,
 };
 use crate::memory::Lease;
 use crate::resp::{Reply, quoted};
@@ -142,8 +142,7 @@ fn describe(command: &Command) -> Reply {
     let keys = match command.form {
         Form::Keyed(Fold::Single, _) => [1, 1, 1],
         Form::Keyed(Fold::Sum | Fold::List, _) | Form::Control(Control::Watch) => [1, -1, 1],
-        Form::Keyed(..) => [1, -1, 2],
-        Form::Whole(Whole::Rename | Whole::RenameIfAbsent) => [1, 2, 1],
+        Form::Keyed(..) | Form::Collection(Keys::Pairs, _) => [1, -1, 2],
         Form::Collection(Keys::One | Keys::OneAndCounted, _) => [1, 1, 1],
         Form::Collection(Keys::Two, _) => [1, 2, 1],
         Form::Collection(Keys::All, _) => [1, -1, 1],

@@ -172,7 +172,7 @@ impl Session {
                     keys == Keys::One
                         || Request::new(command, words).is_ok_and(|it| it.keys.len() == 1)
                 }
-                Form::Script { .. } => words[2] != "0",
+                Form::Script { .. } => words[2] != "0" && !scripting::has_several_keys(words),
                 _ => false,
             };
         if !joins_wave {
@@ -233,7 +233,11 @@ impl Session {
             Form::Keyed(fold, _) => boxed(self.each_key(command, fold, words, lease)).await,
             Form::Collection(..) => boxed(self.collections(command, words, lease)).await,
             Form::Script { .. } => match self.call(command, words) {
-                Ok(call) => boxed(self.run_keyless(call, lease)).await,
+                Ok(call) if call.keys.is_empty() => boxed(self.run_keyless(call, lease)).await,
+                Ok(call) => {
+                    boxed(self.run_command(vec![(words[3].clone(), Step::Script(call))], lease))
+                        .await
+                }
                 Err(error) => Err(error),
             },
             Form::Local(which) => self.local(which, words, lease).await,

@@ -10,7 +10,7 @@ use super::Session;
 use super::local::unknown_subcommand;
 use super::several::check_flush_mode;
 use super::sharing::Shared;
-use crate::command::{Command, Form, Keyword, integer};
+use crate::command::{Command, Form, Keyword, distinct, integer};
 use crate::memory::Lease;
 use crate::resp::Reply;
 use crate::script::{Call, MAX_TOTAL_TIME, READ_ONLY, Scripts};
@@ -25,13 +25,8 @@ pub(super) fn split_keys(words: &[Bytes]) -> Result<(&[Bytes], &[Bytes]), Reply>
     ))
 }
 
-pub(super) fn check_one_key(keys: &[Bytes]) -> Result<(), Reply> {
-    if keys.iter().any(|it| *it != keys[0]) {
-        return Err(Reply::error(
-            "CROSSSLOT Dunlin is atomic for one key, so a script takes only one",
-        ));
-    }
-    Ok(())
+pub(super) fn has_several_keys(words: &[Bytes]) -> bool {
+    split_keys(words).is_ok_and(|(keys, _)| keys.iter().any(|it| *it != keys[0]))
 }
 
 impl Session {
@@ -50,7 +45,6 @@ impl Session {
             unreachable!("{} runs no script", command.name)
         };
         let (scripts, (keys, arguments)) = (self.scripts()?, split_keys(words)?);
-        check_one_key(keys)?;
         let source = if is_named {
             scripts.find(&words[1]).ok_or(Reply::error(
                 "NOSCRIPT No matching script. Please use EVAL.",
@@ -64,6 +58,7 @@ impl Session {
             owner: self.identity(),
             source,
             keys: keys.to_vec(),
+            distinct_keys: distinct(keys)?,
             arguments: arguments.to_vec(),
             write_refusal: if may_write {
                 self.check(Right::Write).err()

@@ -1,16 +1,16 @@
-//! The commands on several keys, none of which is atomic.
+//! The commands on several keys.
 
 use bytes::Bytes;
 use dunlin_client::{Error, boxed};
 use dunlin_front::{AuditEntry, authorize};
-use dunlin_protocol::{Key, Right, Rights};
+use dunlin_protocol::{Key, Right, Rights, Version};
 
 use super::Session;
-use crate::command::{Command, Fold, Glob, Keyword, Request, SYNTAX, ScanOptions, Whole};
+use crate::command::{Command, Fold, Glob, Keyword, Op, Request, SYNTAX, ScanOptions, Whole};
 use crate::failure::partial;
 use crate::memory::{FREE_LEN, Lease};
 use crate::resp::Reply;
-use crate::store::{Step, Target};
+use crate::store::{Step, Target, Transaction, Watched};
 
 pub(super) fn check_flush_mode(words: &[Bytes]) -> Result<(), Reply> {
     match words {
@@ -21,11 +21,46 @@ pub(super) fn check_flush_mode(words: &[Bytes]) -> Result<(), Reply> {
 }
 
 impl Session {
-    pub(super) fn check_split(&self) -> Result<(), Reply> {
-        self.config.splits.then_some(()).ok_or(Reply::error(
-            "CROSSSLOT Keys in request don't hash to the same slot: Dunlin is atomic for one key. \
-             With redis.cross_key = \"split\", it runs such requests key by key",
+    /// Fails unless requests can be atomic across keys.
+    pub(super) fn check_atomic(&self) -> Result<(), Reply> {
+        let needed = if self.config.splits || self.config.refuses {
+            "redis.cross_key = \"atomic\""
+        } else if self.host.client()?.cluster_version() < Version::TRANSACTIONS {
+            "cluster version 4: run `dunlin upgrade finish`"
+        } else {
+            return Ok(());
+        };
+        let text = "CROSSSLOT Keys in request don't hash to the same slot";
+        Err(Reply::Error(
+            format!("{text}: atomicity across keys needs {needed}").into(),
         ))
+    }
+
+    /// Returns the reply to each step. Any other reply to `EXEC` is the error.
+    pub(super) async fn run_atomically(
+        &mut self,
+        steps: Vec<(Bytes, Step)>,
+        watched: Watched,
+        lease: &mut Lease,
+    ) -> Result<Vec<Reply>, Reply> {
+        self.check_atomic()?;
+        let transaction = Transaction::new(steps, watched)?;
+        let (updates, may_write) = (&self.service.updates, self.check(Right::Write).is_ok());
+        let target = self.target();
+        match boxed(transaction.run(target, updates, may_write, lease)).await? {
+            Reply::Array(replies) => Ok(replies),
+            other => Err(other),
+        }
+    }
+
+    /// Runs the steps of one command atomically.
+    pub(super) async fn run_command(
+        &mut self,
+        steps: Vec<(Bytes, Step)>,
+        lease: &mut Lease,
+    ) -> Result<Reply, Reply> {
+        let replies = self.run_atomically(steps, Watched::new(), lease).await?;
+        Ok(Fold::Single.join(replies))
     }
 
     pub(super) async fn each_key(
@@ -36,9 +71,6 @@ impl Session {
         lease: &mut Lease,
     ) -> Result<Reply, Reply> {
         let (parts, now) = (fold.parts(words)?, self.target().context.now);
-        if fold == Fold::Pairs && parts.clone().any(|it| it[0] != words[1]) {
-            self.check_split()?;
-        }
         for part in parts.clone() {
             Key::new(part[0].clone()).map_err(Error::from)?;
         }
@@ -50,6 +82,10 @@ impl Session {
                     .expect("a key or a pair has no options"),
             )
         };
+        if fold == Fold::Pairs && !self.config.splits && parts.clone().any(|it| it[0] != words[1]) {
+            let steps = parts.map(|part| (part[0].clone(), step(part))).collect();
+            return self.run_command(steps, lease).await;
+        }
         let mut steps = parts.map(|part| (&part[0], step(part)));
         Ok(fold.join(self.run_unordered(&mut steps, writes, lease).await?))
     }
@@ -61,8 +97,12 @@ impl Session {
         lease: &mut Lease,
     ) -> Result<Reply, Reply> {
         let request = Request::new(command, words)?;
-        self.check_split()?;
-        self.target().split(&request, lease).await
+        if self.config.splits && !request.only_creates() {
+            return self.target().split(&request, lease).await;
+        }
+        let key = request.keys[0].clone();
+        let step = Step::Op(Op::Collection(request.into()));
+        self.run_command(vec![(key, step)], lease).await
     }
 
     /// Runs the parts of one command, and stops after the first wave in which a part fails.
@@ -129,18 +169,6 @@ impl Session {
                         lease,
                     )
                     .await
-            }
-            Whole::Rename | Whole::RenameIfAbsent => {
-                if words[1] != words[2] {
-                    self.check_split()?;
-                }
-                let replaces = which == Whole::Rename;
-                let has_moved = self.target().rename(&words[1], &words[2], replaces).await?;
-                Ok(if replaces {
-                    Reply::OK
-                } else {
-                    Reply::flag(has_moved)
-                })
             }
             Whole::Flush => self.flush(&[self.keyspace().to_owned()], &words[1..]).await,
             Whole::FlushAll => {

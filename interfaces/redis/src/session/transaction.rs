@@ -1,24 +1,25 @@
-//! `MULTI`, `WATCH` and `EXEC`. The commands on one key become one atomic step.
+//! `MULTI`, `WATCH` and `EXEC`.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use dunlin_client::{Error, boxed};
+use dunlin_client::{Error, boxed, join_all};
 use dunlin_protocol::{Key, Right};
 use twox_hash::XxHash3_64;
 
 use super::Session;
-use super::scripting::{check_one_key, split_keys};
-use crate::command::{COMMANDS, Command, Fold, Form, Kind, Local, Request, is_over_limit};
+use super::scripting::{has_several_keys, split_keys};
+use crate::command::{
+    COMMANDS, Command, Fold, Form, Kind, Local, Request, distinct, is_over_limit,
+};
 use crate::memory::Lease;
 use crate::resp::{ARGUMENT_BYTES, Reply};
 use crate::script::{Call, MAX_TOTAL_TIME, TOO_LATE};
-use crate::store::{Revision, Step};
+use crate::store::{Revision, Step, Transaction, Watched};
 
-const WATCHES_ANOTHER: Reply = Reply::error(
-    "CROSSSLOT Dunlin is atomic for one key, so WATCH and its transaction must use the same one",
-);
+const WATCHES_ANOTHER: Reply =
+    Reply::error("CROSSSLOT WATCH and its transaction must use the same database");
 
 /// The commands since `MULTI`.
 #[derive(Default)]
@@ -30,8 +31,7 @@ pub(super) struct Queue {
 
 pub(super) struct Watch {
     database: usize,
-    key: Bytes,
-    revision: Revision,
+    revisions: Watched,
 }
 
 /// Redis never refuses a `WATCH`, so some clients ignore its reply. Others return the connection to
@@ -66,13 +66,14 @@ impl RefusedWatch {
 /// Where the reply to a queued command comes from.
 enum Source<'a> {
     Error(Reply),
-    /// The next reply of each of these keys.
-    Keys(Fold, Vec<&'a Bytes>),
+    /// The replies to this many steps.
+    Steps(Fold, usize),
     Local(Local, &'a [Bytes]),
     Keyless(Arc<Call>),
 }
 
-type Steps<'a> = BTreeMap<&'a Bytes, Vec<Step>>;
+/// Each step with its first key.
+type Steps = Vec<(Bytes, Step)>;
 
 impl Queue {
     pub(super) fn bytes(&self) -> usize {
@@ -88,29 +89,35 @@ impl Queue {
 }
 
 impl Session {
+    fn watched(&self) -> Result<Watched, Reply> {
+        match &self.chosen.watch {
+            Some(watch) if watch.database != self.chosen.database => Err(WATCHES_ANOTHER),
+            Some(watch) => Ok(watch.revisions.clone()),
+            None => Ok(Watched::new()),
+        }
+    }
+
     pub(super) async fn watch(&mut self, keys: &[Bytes]) -> Result<(), Reply> {
-        let database = self.chosen.database;
-        let watched = self
-            .chosen
-            .watch
-            .as_ref()
-            .map_or((database, &keys[0]), |it| (it.database, &it.key));
-        if keys.iter().any(|it| (database, it) != watched) {
-            return Err(WATCHES_ANOTHER);
+        let (database, mut revisions) = (self.chosen.database, self.watched()?);
+        let mut keys = distinct(revisions.keys().chain(keys))?;
+        if keys.len() > 1 {
+            self.check_atomic()?;
         }
-        if self.chosen.watch.is_none() {
-            let revision = Revision::read(&keys[0], self.target()).await?;
-            self.chosen.refused_watch.remove(&keys[0]);
-            let key = Bytes::copy_from_slice(&keys[0]);
-            (self.chosen.watch, self.basis) = (
-                Some(Watch {
-                    database,
-                    key,
-                    revision,
-                }),
-                None,
-            );
+        keys.retain(|it| !revisions.contains_key(it));
+        let target = self.target();
+        let reads = Vec::from_iter(keys.iter().map(|it| boxed(Revision::read(it, target))));
+        let read: Vec<_> = Result::from_iter(join_all(reads).await)?;
+        for (key, revision) in keys.iter().zip(read) {
+            self.chosen.refused_watch.remove(key);
+            revisions.insert(Bytes::copy_from_slice(key), revision);
         }
+        (self.chosen.watch, self.basis) = (
+            Some(Watch {
+                database,
+                revisions,
+            }),
+            None,
+        );
         Ok(())
     }
 
@@ -146,15 +153,17 @@ impl Session {
                     command.name
                 )));
             }
-            Form::Keyed(fold @ Fold::AtomicPairs, _) => drop(fold.parts(words)?),
             Form::Script { .. } => {
                 self.scripts()?;
-                check_one_key(split_keys(words).unwrap_or_default().0)?;
+                if has_several_keys(words) {
+                    self.check_atomic()?;
+                    distinct(split_keys(words)?.0)?;
+                }
             }
             Form::Collection(..) => match Request::new(command, words) {
-                Ok(request) => drop(request.into_op()?),
+                Ok(request) if request.keys.len() > 1 => self.check_atomic()?,
                 Err(error) if is_over_limit(&error) => return Err(error),
-                Err(_) => {}
+                _ => {}
             },
             Form::Keyed(..) | Form::Local(_) => {}
         }
@@ -205,11 +214,7 @@ impl Session {
             .max();
         self.check(needed.unwrap_or(Right::Read))?;
         self.refresh_target().await?;
-        let watch = self
-            .chosen
-            .watch
-            .as_ref()
-            .map(|it| (it.database, it.key.clone(), it.revision));
+        let watched = self.watched()?;
         let mut steps = Steps::new();
         let mut sources = Vec::with_capacity(requests.len());
         for (command, words) in requests {
@@ -218,50 +223,24 @@ impl Session {
                     .unwrap_or_else(Source::Error),
             );
         }
-        if let Some((database, key, revision)) = &watch {
-            steps.entry(key).or_default();
-            if steps.len() > 1 || *database != self.chosen.database {
-                return Err(WATCHES_ANOTHER);
-            }
-            if revision.was_interrupted(key, self.target()).await? {
-                return Ok(Reply::NullArray);
-            }
-        } else if steps.len() > 1 {
-            self.check_split()?;
-        }
-        let keys = Vec::from_iter(steps.keys().copied());
-        for key in &keys {
-            Key::new(Bytes::clone(key)).map_err(Error::from)?;
-        }
-        let writes = steps.values().flatten().any(|it| it.kind() != Kind::Read);
-        let watched = watch.as_ref().map(|it| it.2);
-        let steps = Vec::from_iter(
-            steps
-                .into_iter()
-                .map(|(key, all)| (key, Step::Transaction(all.into(), watched))),
-        );
-        let mut of_keys = BTreeMap::new();
-        for (reply, key) in self
-            .run_unordered(&mut steps.into_iter(), writes, lease)
-            .await?
-            .into_iter()
-            .zip(keys)
-        {
-            let Reply::Array(replies) = reply else {
-                return Ok(reply);
-            };
-            of_keys.insert(key, replies.into_iter());
-        }
+        let mut keys = steps.iter().map(|it| &it.0).chain(watched.keys());
+        let has_several = keys.next().is_some_and(|first| keys.any(|it| it != first));
+        let is_atomic = has_several && !(self.config.splits && watched.is_empty())
+            || steps.iter().any(|(key, step)| step.keys(key).len() > 1);
+        let of_steps = if is_atomic {
+            self.run_atomically(steps, watched, lease).await?
+        } else {
+            self.run_by_key(steps, watched, lease).await?
+        };
+        let mut of_steps = of_steps.into_iter();
         let mut replies = Vec::with_capacity(sources.len());
         let began = tokio::time::Instant::now();
         for source in sources {
             let reply = match source {
                 Source::Error(error) => Err(error),
-                Source::Keys(fold, keys) => Ok(fold.join(
-                    keys.iter()
-                        .filter_map(|it| of_keys.get_mut(it)?.next())
-                        .collect(),
-                )),
+                Source::Steps(fold, count) => {
+                    Ok(fold.join(of_steps.by_ref().take(count).collect()))
+                }
                 Source::Local(which, words) => self.local(which, words, lease).await,
                 Source::Keyless(_) if began.elapsed() > MAX_TOTAL_TIME => Err(TOO_LATE),
                 Source::Keyless(call) => self.run_keyless(call, lease).await,
@@ -271,39 +250,80 @@ impl Session {
         Ok(Reply::Array(replies))
     }
 
+    /// Like [`run_atomically`](Self::run_atomically), with a transaction for each key. A watched
+    /// key must be the only one.
+    async fn run_by_key(
+        &mut self,
+        steps: Steps,
+        watched: Watched,
+        lease: &mut Lease,
+    ) -> Result<Vec<Reply>, Reply> {
+        let mut groups = BTreeMap::new();
+        for (key, revision) in &watched {
+            if revision.was_interrupted(key, self.target()).await? {
+                return Err(Reply::NullArray);
+            }
+            groups.insert(key, Steps::new());
+        }
+        let writes = steps.iter().any(|it| it.1.kind() != Kind::Read);
+        let order = Vec::from_iter(steps.iter().map(|it| it.0.clone()));
+        for (key, step) in order.iter().zip(steps) {
+            groups
+                .entry(key)
+                .or_insert_with(|| Vec::with_capacity(1))
+                .push(step);
+        }
+        let (keys, mut steps) = (Vec::from_iter(groups.keys().copied()), Vec::new());
+        for (key, group) in groups {
+            Key::new(key.clone()).map_err(Error::from)?;
+            let transaction = Transaction::new(group, watched.clone())?;
+            steps.push((key, Step::Transaction(transaction.into())));
+        }
+        let mut of_keys = BTreeMap::new();
+        let replies = self
+            .run_unordered(&mut steps.into_iter(), writes, lease)
+            .await?;
+        for (reply, key) in replies.into_iter().zip(keys) {
+            let Reply::Array(replies) = reply else {
+                return Err(reply);
+            };
+            of_keys.insert(key, replies.into_iter());
+        }
+        Ok(order
+            .iter()
+            .filter_map(|it| of_keys.get_mut(it)?.next())
+            .collect())
+    }
+
     /// Adds the steps of a queued command. As in Redis, a wrong argument fails only that command.
     fn plan<'a>(
         &self,
         command: &Command,
         words: &'a [Bytes],
-        steps: &mut Steps<'a>,
+        steps: &mut Steps,
     ) -> Result<Source<'a>, Reply> {
         match command.form {
             Form::Local(which) => Ok(Source::Local(which, words)),
             Form::Collection(..) => {
                 let (key, op) = command.single(words, self.target().context.now)?;
-                steps.entry(key).or_default().push(Step::Op(op));
-                Ok(Source::Keys(Fold::Single, vec![key]))
+                steps.push((key.clone(), Step::Op(op)));
+                Ok(Source::Steps(Fold::Single, 1))
             }
             Form::Keyed(fold, _) => {
-                let mut keys = Vec::new();
+                let before = steps.len();
                 for part in fold.parts(words)? {
                     let op = command.parse(part, self.target().context.now)?;
-                    steps
-                        .entry(&part[0])
-                        .or_insert_with(|| Vec::with_capacity(1))
-                        .push(Step::Op(op));
-                    keys.push(&part[0]);
+                    steps.push((part[0].clone(), Step::Op(op)));
                 }
-                Ok(Source::Keys(fold, keys))
+                Ok(Source::Steps(fold, steps.len() - before))
             }
             _ => {
                 let call = self.call(command, words)?;
                 if call.keys.is_empty() {
                     return Ok(Source::Keyless(call));
                 }
-                steps.entry(&words[3]).or_default().push(Step::Script(call));
-                Ok(Source::Keys(Fold::Single, vec![&words[3]]))
+                steps.push((words[3].clone(), Step::Script(call)));
+                Ok(Source::Steps(Fold::Single, 1))
             }
         }
     }

@@ -31,7 +31,7 @@ pub(crate) struct Revision {
     /// Zero if the key had no value.
     pub(super) version: Stamp,
     /// The version of the value or of its tombstone.
-    pub(super) record: Option<Stamp>,
+    pub(super) record: Stamp,
 }
 
 impl Snapshot {
@@ -78,7 +78,11 @@ impl Snapshot {
     }
 
     pub(super) async fn read(get: Box<GetStream>, target: &Target) -> Result<Self, Error> {
-        let Some(mut download) = (*get).await? else {
+        Self::fetch((*get).await?, target).await
+    }
+
+    async fn fetch(download: Option<Download>, target: &Target) -> Result<Self, Error> {
+        let Some(mut download) = download else {
             return Ok(Self::default());
         };
         let Download {
@@ -112,6 +116,26 @@ impl Snapshot {
         boxed(Self::read(Box::new(get), target)).await
     }
 
+    pub(super) async fn read_with_revision(
+        key: &Bytes,
+        target: &Target,
+    ) -> Result<(Self, Revision), Error> {
+        let get = target.client.get_stream(key.clone());
+        let (download, receipt) = get.consistency(Level::Serial).with_regional_receipt().await;
+        let snapshot = Self::fetch(download?, target).await?;
+        let record = receipt.map_or(Stamp::ZERO, |it| it.receipt.version);
+        let revision = snapshot.revision(record, target);
+        Ok((snapshot, revision))
+    }
+
+    pub(super) fn revision(&self, record: Stamp, target: &Target) -> Revision {
+        Revision {
+            keyspace: target.client.keyspace_id(),
+            version: self.version,
+            record,
+        }
+    }
+
     pub(super) fn is_partial(&self) -> bool {
         self.download.is_some()
     }
@@ -142,7 +166,7 @@ impl Revision {
         Ok(Self {
             version: found?.map_or(Stamp::ZERO, |it| it.version),
             keyspace: client.keyspace_id(),
-            record: receipt.map(|it| it.receipt.version),
+            record: receipt.map_or(Stamp::ZERO, |it| it.receipt.version),
         })
     }
 

@@ -1,4 +1,4 @@
-//! A command on several collections, as separate reads and writes.
+//! A command on several keys, as separate reads and writes.
 
 use std::mem::take;
 
@@ -7,7 +7,7 @@ use tokio::time::Instant;
 
 use super::snapshot::Snapshot;
 use super::target::Target;
-use super::updates::{RETRY_FOR, out_of_time, write_back};
+use super::updates::{RETRY_FOR, change, out_of_time, write_back};
 use crate::command::Request;
 use crate::failure::partial;
 use crate::memory::Lease;
@@ -28,6 +28,9 @@ impl Target {
                 boxed(Snapshot::read(Box::new(get), target))
             }));
             let mut snapshots: Vec<_> = Result::from_iter(join_all(reads).await)?;
+            if request.renames() {
+                snapshots[0].complete(target).await?;
+            }
             let mut states = Vec::from_iter(snapshots.iter_mut().map(|it| take(&mut it.state)));
             let reply = request.apply(&mut states, &target.context)?;
             let (mut own, mut has_written) = (Lease::default(), false);
@@ -36,7 +39,12 @@ impl Target {
             for ((key, mut snapshot), state) in request.keys.iter().zip(snapshots).zip(states).rev()
             {
                 snapshot.state = state;
-                let Some(write) = write_back(key, snapshot, target) else {
+                let write = if request.replaces(key) {
+                    change
+                } else {
+                    write_back
+                };
+                let Some(write) = write(key, snapshot, target) else {
                     continue;
                 };
                 match target.decide(write).await {

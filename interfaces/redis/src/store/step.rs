@@ -1,13 +1,14 @@
-//! `Step`: an atomic piece of work on one key, which has one reply.
+//! `Step`: an atomic piece of work, which has one reply. Outside a transaction it has one key.
 
 use std::sync::Arc;
 
+use bytes::Bytes;
 use dunlin_client::{Error, boxed};
-use dunlin_front::Boxed;
 
-use super::snapshot::{Revision, Snapshot};
+use super::snapshot::Snapshot;
 use super::target::{Target, signed};
-use crate::command::{Change, Context, Kind, Op, is_over_limit};
+use super::transaction::Transaction;
+use crate::command::{Context, Kind, Op, State};
 use crate::memory::{FREE_LEN, Lease, hold};
 use crate::resp::Reply;
 use crate::script::{Call, MAX_TOTAL_TIME, TOO_LATE};
@@ -19,8 +20,7 @@ const LONG_LEN: usize = 16 << 10;
 pub(crate) enum Step {
     Op(Op),
     Script(Arc<Call>),
-    /// Runs only if the key still has the watched revision.
-    Transaction(Arc<[Step]>, Option<Revision>),
+    Transaction(Arc<Transaction>),
 }
 
 /// The replies to the steps of a key, with their memory.
@@ -36,20 +36,39 @@ impl Step {
             Self::Op(op) => op.kind(),
             Self::Script(call) if call.write_refusal.is_some() => Kind::Read,
             Self::Script(_) => Kind::Update,
-            Self::Transaction(steps, watched) => {
-                let first = steps.first().map_or(Kind::Read, Self::kind);
-                match steps.iter().fold(first, |kind, it| it.kind_after(kind)) {
-                    Kind::Overwrite if watched.is_some() => Kind::Update,
+            Self::Transaction(transaction) => {
+                let Transaction { steps, watched, .. } = &**transaction;
+                let first = steps.first().map_or(Kind::Read, |it| it.1.kind());
+                match steps.iter().fold(first, |kind, it| it.1.kind_after(kind)) {
+                    Kind::Overwrite if !watched.is_empty() => Kind::Update,
                     kind => kind,
                 }
             }
         }
     }
 
+    /// Returns each key once.
+    pub(crate) fn keys<'a>(&'a self, first: &'a Bytes) -> &'a [Bytes] {
+        match self {
+            Self::Op(Op::Collection(request)) => &request.keys,
+            Self::Script(call) => &call.distinct_keys,
+            _ => std::slice::from_ref(first),
+        }
+    }
+
+    /// Returns the keys whose large strings it needs.
+    pub(super) fn fetched_keys<'a>(&'a self, first: &'a Bytes) -> &'a [Bytes] {
+        match self {
+            Self::Op(Op::Collection(request)) if request.renames() => &request.keys[..1],
+            Self::Op(op) if !op.needs_bytes() => &[],
+            _ => self.keys(first),
+        }
+    }
+
     /// Returns the number of commands.
     pub(super) fn count(&self) -> usize {
         match self {
-            Self::Transaction(steps, _) => steps.len().max(1),
+            Self::Transaction(it) => it.steps.len().max(1),
             _ => 1,
         }
     }
@@ -89,12 +108,14 @@ impl Snapshot {
         let op = match step {
             Step::Op(op) => op,
             Step::Script(call) => {
-                return Ok(boxed(self.run(call, target, lease))
+                return Ok(boxed(run_script(call, &mut [self], target, lease))
                     .await?
                     .unwrap_or_else(|abort| abort));
             }
-            Step::Transaction(steps, watched) => {
-                return self.transact(steps, *watched, target, lease).await;
+            Step::Transaction(transaction) => {
+                return transaction
+                    .apply(std::slice::from_mut(self), target, lease)
+                    .await;
             }
         };
         if self.is_partial() && op.needs_bytes() {
@@ -151,85 +172,47 @@ impl Snapshot {
         Ok(())
     }
 
-    /// The inner error is the reply of a script that was aborted without any effect.
-    async fn run(
-        &mut self,
-        call: &Arc<Call>,
-        target: &Target,
-        lease: &mut Lease,
-    ) -> Result<Result<Reply, Reply>, Error> {
-        if self.script_time > MAX_TOTAL_TIME {
+    pub(super) fn adopt(&mut self, state: State, target: &Target) -> Result<(), Error> {
+        let before = self.address();
+        self.state = state;
+        self.hold_if_new(before, target)
+    }
+}
+
+pub(super) fn latest_context(snapshots: &[&mut Snapshot], target: &Target) -> Context {
+    let all = snapshots.iter().map(|it| it.context(target));
+    all.max_by_key(|it| it.now).unwrap_or(target.context)
+}
+
+/// The inner error is the reply of a script that was aborted without any effect.
+pub(super) async fn run_script(
+    call: &Arc<Call>,
+    snapshots: &mut [&mut Snapshot],
+    target: &Target,
+    lease: &mut Lease,
+) -> Result<Result<Reply, Reply>, Error> {
+    let mut states = Vec::with_capacity(snapshots.len());
+    for snapshot in &mut *snapshots {
+        if snapshot.script_time > MAX_TOTAL_TIME {
             return Ok(Err(TOO_LATE));
         }
-        self.complete(target).await?;
-        let (before, mut cx) = (self.address(), self.context(target));
-        cx.seed = target.seed();
-        let began = tokio::time::Instant::now();
-        let (state, budget) = (self.state.clone(), target.budget.clone());
-        let ran = call.scripts.run(call.clone(), state, cx, budget).await;
-        self.script_time += began.elapsed();
-        let (state, reply) = match ran {
-            Ok(ran) => ran,
-            Err(abort) => return Ok(Err(abort)),
-        };
-        self.state = state;
-        self.hold_if_new(before, target)?;
-        lease.add(&target.budget, reply.weight(usize::MAX))?;
-        Ok(Ok(reply))
+        snapshot.complete(target).await?;
+        states.push(snapshot.state.clone());
     }
-
-    fn transact<'a>(
-        &'a mut self,
-        steps: &'a [Step],
-        watched: Option<Revision>,
-        target: &'a Target,
-        lease: &'a mut Lease,
-    ) -> Boxed<'a, Result<Reply, Error>> {
-        boxed(async move {
-            let current = (target.client.keyspace_id(), self.version, self.state.change);
-            if watched.is_some_and(|it| (it.keyspace, it.version, Change::Nothing) != current) {
-                return Ok(Reply::NullArray);
-            }
-            if let Some(missing) = watched.filter(|it| it.version.is_zero()) {
-                if self.is_disturbed {
-                    return Ok(Reply::NullArray);
-                }
-                self.tombstone = Some(missing.record.unwrap_or_default());
-            }
-            if steps
-                .iter()
-                .any(|it| !matches!(it, Step::Op(op) if !op.needs_bytes()))
-            {
-                self.complete(target).await?;
-            }
-            let before = self.state.clone();
-            let mut replies = Vec::with_capacity(steps.len());
-            for step in steps {
-                let ran = match step {
-                    Step::Script(call) => self.run(call, target, lease).await?,
-                    _ => Ok(self.apply(step, target, lease).await?),
-                };
-                let reply = match ran {
-                    Ok(reply) if !is_over_limit(&reply) => reply,
-                    // Redis would have run this step, so the others must not be stored without it.
-                    Ok(refusal) | Err(refusal) => {
-                        self.state = before;
-                        return Ok(refusal);
-                    }
-                };
-                if let Reply::Bulk(_)
-                | Reply::Array(_)
-                | Reply::Map(_)
-                | Reply::Set(_)
-                | Reply::Pairs(_) = reply
-                {
-                    // It may pin a small value, and a transaction can make any number of them.
-                    lease.add(&target.budget, FREE_LEN)?;
-                }
-                replies.push(reply);
-                tokio::task::consume_budget().await;
-            }
-            Ok(Reply::Array(replies))
-        })
+    let cx = Context {
+        seed: target.seed(),
+        ..latest_context(snapshots, target)
+    };
+    let (began, budget) = (tokio::time::Instant::now(), target.budget.clone());
+    let ran = call.scripts.run(call.clone(), states, cx, budget).await;
+    snapshots[0].script_time += began.elapsed();
+    let (states, reply) = match ran {
+        Ok(ran) => ran,
+        Err(abort) => return Ok(Err(abort)),
+    };
+    for (snapshot, state) in snapshots.iter_mut().zip(states) {
+        snapshot.adopt(state, target)?;
     }
+    lease.add(&target.budget, reply.weight(usize::MAX))?;
+    Ok(Ok(reply))
 }

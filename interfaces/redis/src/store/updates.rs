@@ -4,7 +4,7 @@
 //! never compete with each other. `Updates` also limits the typed edits of each hash in flight.
 
 use std::collections::btree_map::{BTreeMap, Entry};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -30,13 +30,20 @@ type Place = (String, Bytes);
 /// it is cheaper if further ones share a compare-and-set.
 const MAX_EDITS: usize = 16;
 
+/// Unused turns are removed whenever there are this many more.
+const IDLE_TURNS: usize = 256;
+
 #[derive(Default)]
 pub(crate) struct Updates {
     /// A queue for each key that a task is updating.
     queues: Mutex<BTreeMap<Place, Vec<Waiter>>>,
     /// The number of typed edits in flight.
     edits: Mutex<BTreeMap<Place, usize>>,
+    /// A lock for each key of the transactions on several keys. It only avoids conflicts.
+    turns: Mutex<BTreeMap<Place, Weak<Turn>>>,
 }
+
+type Turn = tokio::sync::Mutex<()>;
 
 /// Counts a typed edit until it is dropped.
 pub(super) struct EditSlot<'a>(&'a Updates, Place);
@@ -59,6 +66,17 @@ struct Waiter {
 }
 
 impl Updates {
+    pub(super) fn turn(&self, key: &Bytes, target: &Target) -> Arc<Turn> {
+        let mut turns = lock(&self.turns);
+        if turns.len().is_multiple_of(IDLE_TURNS) {
+            turns.retain(|_, it| it.strong_count() > 0);
+        }
+        let known = turns.entry(place_of(key, target)).or_default();
+        let turn = known.upgrade().unwrap_or_default();
+        *known = Arc::downgrade(&turn);
+        turn
+    }
+
     /// Returns `None` if the hash has too many typed edits in flight.
     pub(super) fn begin_edit(&self, key: &Bytes, target: &Target) -> Option<EditSlot<'_>> {
         let (place, mut edits) = (place_of(key, target), lock(&self.edits));
@@ -221,10 +239,14 @@ async fn attempt(
 }
 
 pub(super) fn write_back(key: &Bytes, snapshot: Snapshot, target: &Target) -> Option<Write> {
-    let (cx, version) = (snapshot.context(target), snapshot.version);
-    let has_tombstones = target.client.cluster_version() >= Version::FRONT_ENDS;
-    let tombstone = snapshot.tombstone.filter(|_| has_tombstones);
-    let write = match (snapshot.state.change, snapshot.state.entry) {
+    let conditions = conditions(&snapshot, target).into_iter();
+    Some(conditions.fold(change(key, snapshot, target)?, Write::condition))
+}
+
+/// Returns the write that stores a snapshot, without any condition.
+pub(super) fn change(key: &Bytes, snapshot: Snapshot, target: &Target) -> Option<Write> {
+    let cx = snapshot.context(target);
+    Some(match (snapshot.state.change, snapshot.state.entry) {
         (Change::Nothing, _) => return None,
         // Only a put can set an exact time, which is not worth the upload of a large value.
         (Change::Expiry, Some(entry))
@@ -234,11 +256,16 @@ pub(super) fn write_back(key: &Bytes, snapshot: Snapshot, target: &Target) -> Op
             target.client.expire(key.clone(), left.unwrap_or_default())
         }
         (_, entry) => target.write(key, entry),
-    };
-    Some(match version {
-        _ if Canary::RedisIgnoresVersion.is_planted() => write,
-        _ if version.is_zero() => (tombstone.map(Condition::Version).into_iter())
-            .fold(write.if_absent(), Write::condition),
-        _ => write.if_version(version),
     })
+}
+
+/// Returns the conditions that hold while a key is as it was read.
+pub(super) fn conditions(snapshot: &Snapshot, target: &Target) -> Vec<Condition> {
+    let has_tombstones = target.client.cluster_version() >= Version::FRONT_ENDS;
+    match snapshot.tombstone {
+        _ if Canary::RedisIgnoresVersion.is_planted() => Vec::new(),
+        _ if !snapshot.version.is_zero() => vec![Condition::Version(snapshot.version)],
+        Some(version) if has_tombstones => vec![Condition::Absent, Condition::Version(version)],
+        _ => vec![Condition::Absent],
+    }
 }

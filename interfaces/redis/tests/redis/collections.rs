@@ -81,14 +81,14 @@ fn collections_need_version_4() {
 }
 
 #[test]
-fn several_keys_need_split_and_a_full_destination_loses_nothing() {
+fn several_keys_can_be_split_and_a_full_destination_loses_nothing() {
     simulate(1, async |_, client| {
         let refused = "
             SADD a x y => :2
             SUNION a a => [x y]
             SUNION a b => -CROSSSLOT..
             SMOVE a b x => -CROSSSLOT..";
-        check(&mut connect(&client, |_| ()), refused).await;
+        check(&mut connect(&client, |it| it.refuses = true), refused).await;
         let redis = &mut connect(&client, |it| it.splits = true);
         let longest = "m".repeat((256 << 10) - 6);
         redis.send(&array(&["SADD", "full", &longest])).await?;

@@ -135,7 +135,7 @@ fn values_and_keyspace_settings_are_those_of_the_cluster() {
 }
 
 #[test]
-fn several_keys_are_refused_unless_split() {
+fn several_keys_can_be_refused_or_split() {
     simulate(1, async |_, client| {
         let refused = "
             MSET a 1 b 2 => -CROSSSLOT..
@@ -150,7 +150,7 @@ fn several_keys_are_refused_unless_split() {
             EXEC => -EXECABORT..
             EVAL return 0 => -ERR scripts are off..
             EXISTS a b => :0";
-        check(&mut connect(&client, |_| ()), refused).await;
+        check(&mut connect(&client, |it| it.refuses = true), refused).await;
         let split = "
             MULTI => +OK
             MSET a 1 b 2 => +QUEUED

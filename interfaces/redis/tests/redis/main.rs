@@ -1,5 +1,6 @@
 //! Tests of the Redis interface. `.ci/redis` adds real clients, and a comparison with Valkey.
 
+mod atomic;
 mod collections;
 mod commands;
 mod faults;

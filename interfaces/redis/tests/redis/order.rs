@@ -25,7 +25,7 @@ fn a_refused_watch_dooms_its_transaction() {
             MULTI => +OK
             INCR a => +QUEUED
             EXEC => [:1]";
-        check(&mut connect(&client, |_| ()), table).await;
+        check(&mut connect(&client, |it| it.refuses = true), table).await;
         Ok(())
     });
 }

@@ -30,7 +30,10 @@ const SCRIPTS: &str = r##"
     EXEC => -ERR the script exceeded..
     EVAL "return #('a'):rep(999):match('^[a-zA-Z0-9_-]+$')" 0 => :999
     EVAL_RO "redis.call('del', KEYS[1])" 1 k => -ERR Write commands..
-    EVAL "return 1" 2 a b => -CROSSSLOT..
+    EVAL "redis.call('mset', 'b', 1, 'a', 2) return KEYS" 3 b a b => [b a b]
+    EVAL "redis.call('del', 'a', 'b') redis.pcall('get', 'other')" 2 a b => -CROSSSLOT..
+    EVAL "redis.call('rename', 'b', 'c') return redis.call('mget', 'a', 'b', 'c')" 3 c b a => [2 nil 1]
+    DEL a b c => :2
     EVAL "return 1" 1 => -ERR Number of keys..
     EVAL "return {ARGV[1]:match('^(%d+):(%a+)$')}" 0 12:ab => [12 ab]
     EVAL "local t = {3, 1} table.insert(t, 2) table.sort(t) return {unpack(t)}" 0 => [:1 :2 :3]
@@ -52,7 +55,7 @@ const SCRIPTS: &str = r##"
 
 #[tokio::test]
 #[ignore = "long"]
-async fn scripts_change_one_key_within_limits() {
+async fn scripts_change_their_keys_within_limits() {
     dunlin_tidy::deadline();
     let local = Local::start(1).expect("it starts");
     let listener = listen(&local, true);

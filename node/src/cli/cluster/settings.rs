@@ -35,7 +35,7 @@ enum Task {
     #[command(after_help = "\
 Settings:
   redis.databases    Keyspaces of SELECT 0, 1 and so on. The list only grows
-  redis.cross_key    `refuse` or `split` commands on several keys
+  redis.cross_key    `atomic`, `refuse` or `split` for commands on several keys
   redis.consistency  A consistency level, or `default`
   s3.consistency     A consistency level, or `default`
   s3.domain          Host name for virtual-hosted buckets

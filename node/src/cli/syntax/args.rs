@@ -332,7 +332,7 @@ pub(crate) struct RawDev {
     /// as http://localhost:4318
     #[arg(long, value_name = "URL")]
     pub(crate) traces: Option<String>,
-    /// Let Redis commands such as MSET run key by key, for this run, instead of refusing them
+    /// Let Redis commands such as MSET run key by key, for this run, instead of atomically
     #[arg(long)]
     pub(crate) redis_split: bool,
     /// Serve HTTP, S3 and Redis on all addresses, without authentication or TLS, for this run. Use

@@ -108,6 +108,7 @@ impl<'a> Follower<'a> {
             redis.databases = self.file.list(RedisDatabases);
         }
         redis.splits = get(RedisCrossKey) == Some("split");
+        redis.refuses = get(RedisCrossKey) == Some("refuse");
         (redis.consistency, s3.consistency) = (level(RedisConsistency), level(S3Consistency));
         s3.domain = get(S3Domain).filter(|it| !it.is_empty()).map(str::to_owned);
         self.shared.redis.set(redis);

@@ -114,6 +114,8 @@ fn settings_reach_open_connections_and_survive_a_restart() {
     home.dunlin("keyspace create a").expect(0);
     set("redis.databases default,a", 0);
     assert_eq!(redis.ask("SELECT 1"), "+OK");
+    assert_eq!(redis.ask("MSETNX v 1 w 2"), ":1");
+    set("redis.cross_key refuse", 0);
     assert!(redis.ask("MSET x 1 y 2").starts_with("-CROSSSLOT"));
     set("redis.cross_key split", 0);
     assert_eq!(redis.ask("MSET x 1 y 2"), "+OK");

@@ -1,4 +1,4 @@
-//! `Request`: a command on collections, with its keys.
+//! `Request`: a command on collections or across keys, with its keys.
 
 use bytes::Bytes;
 use dunlin_protocol::Right;
@@ -6,7 +6,7 @@ use dunlin_protocol::Right;
 use super::arguments::counted_keys;
 use super::values::Values;
 use crate::command::state::TOO_MANY_KEYS;
-use crate::command::{Command, Context, Form, Op, State};
+use crate::command::{Command, Context, Fold, Form, State, distinct};
 use crate::resp::Reply;
 
 /// Bounds the reads of one command.
@@ -21,6 +21,8 @@ pub(crate) enum Keys {
     One,
     Two,
     All,
+    /// Keys and values take turns.
+    Pairs,
     /// A number, and that many keys.
     Counted,
     /// The same, after a destination.
@@ -54,6 +56,7 @@ impl Request {
             Keys::One => &arguments[..1],
             Keys::Two => &arguments[..2],
             Keys::All => arguments,
+            Keys::Pairs => &distinct(Fold::Pairs.parts(words)?.map(|it| &it[0]))?[..],
             Keys::Counted => counted_keys(name, arguments)?.0,
             Keys::OneAndCounted => counted_keys(name, &arguments[1..])?.0,
         };
@@ -80,21 +83,36 @@ impl Request {
         matches!(self.name, "spop" | "srandmember" | "zrandmember")
     }
 
-    /// Fails if it has several keys.
-    pub(crate) fn into_op(self) -> Result<Op, Reply> {
-        if self.keys.len() > 1 {
-            return Err(Reply::error(
-                "CROSSSLOT Dunlin is atomic for one key, so here this command takes only one",
-            ));
-        }
-        Ok(Op::Collection(self.into()))
+    /// Returns whether it moves the whole value of its first key.
+    pub(crate) fn renames(&self) -> bool {
+        matches!(self.name, "rename" | "renamenx")
+    }
+
+    /// Returns whether this key is the destination of a `RENAME`, whose old state does not matter.
+    pub(crate) fn replaces(&self, key: &Bytes) -> bool {
+        self.name == "rename" && *key != self.keys[0]
+    }
+
+    /// Returns whether it writes only if all keys are absent, which cannot be done key by key.
+    pub(crate) fn only_creates(&self) -> bool {
+        self.name == "msetnx"
     }
 
     /// Applies the command to one state for each of its [`keys`](Self::keys).
     pub(crate) fn apply(&self, states: &mut [State], cx: &Context) -> Result<Reply, Reply> {
+        self.apply_among(&self.keys, states, cx)
+    }
+
+    /// Like [`apply`](Self::apply), with the states of `keys`, which include its own.
+    pub(crate) fn apply_among(
+        &self,
+        keys: &[Bytes],
+        states: &mut [State],
+        cx: &Context,
+    ) -> Result<Reply, Reply> {
         let mut values = Values {
             name: self.name,
-            keys: &self.keys,
+            keys,
             states,
             cx,
         };

@@ -123,7 +123,7 @@ impl Values<'_> {
             .ok_or(TOO_MANY_KEYS)
     }
 
-    fn position(&self, key: &Bytes) -> usize {
+    pub(super) fn position(&self, key: &Bytes) -> usize {
         let at = self.keys.iter().position(|it| it == key);
         at.expect("the table says where a command has its keys")
     }

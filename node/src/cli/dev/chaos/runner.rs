@@ -75,7 +75,7 @@ pub(crate) struct Run {
     /// Simulate WAN latency between regions, as for `dunlin dev`
     #[arg(long, value_name = "DISTANCES")]
     wan: Option<String>,
-    /// Let Redis commands such as MSET run key by key, instead of refusing them
+    /// Let Redis commands such as MSET run key by key, instead of atomically
     #[arg(long)]
     redis_split: bool,
     /// Folder for the timeline and logs of a failure

@@ -1,0 +1,178 @@
+//! Runs a [`Transaction`] on several keys, with optimistic concurrency control.
+//!
+//! An attempt reads the keys, applies the steps, and commits on condition of the versions. If it
+//! changes nothing, a second read shows whether the first was a consistent snapshot.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use dunlin_client::{Check, Error, Status, TransactionItem, Write, boxed, join_all};
+use tokio::time::{Instant, sleep, timeout_at};
+
+use super::snapshot::{Revision, Snapshot};
+use super::step::Step;
+use super::target::Target;
+use super::transaction::Transaction;
+use super::updates::{RETRY_FOR, Updates, change, conditions, out_of_time};
+use crate::command::{Change, Kind, Op};
+use crate::memory::Lease;
+use crate::resp::Reply;
+
+const MAX_BACKOFF: Duration = Duration::from_millis(250);
+
+/// How an attempt learns the state of the keys.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Reading {
+    /// It assumes that they are absent.
+    Skipped,
+    Separate,
+    /// In a transaction, which may claim them, so that writers cannot starve a reader.
+    Together,
+}
+
+struct Attempts<'a> {
+    transaction: &'a Transaction,
+    /// For each key, whether it is written without a read or a condition.
+    is_blind: Vec<bool>,
+    target: Target,
+    reading: Reading,
+    may_claim: bool,
+}
+
+impl Transaction {
+    /// Returns the reply to `EXEC`. Only a user who `may_write` can make other writers wait.
+    pub(crate) async fn run(
+        &self,
+        target: &Target,
+        updates: &Updates,
+        may_write: bool,
+        lease: &mut Lease,
+    ) -> Result<Reply, Error> {
+        target
+            .client
+            .charge(self.steps.len().saturating_sub(self.keys.len()))
+            .await?;
+        let deadline = Instant::now() + RETRY_FOR;
+        let writes = self.steps.iter().any(|it| it.1.kind() != Kind::Read);
+        let mut turns = Vec::new();
+        // The keys are sorted, so there is no deadlock.
+        for key in self.keys.iter().filter(|_| writes) {
+            let turn = timeout_at(deadline, updates.turn(key, target).lock_owned());
+            turns.push(turn.await.map_err(|_| out_of_time())?);
+        }
+        let creates =
+            matches!(&self.steps[..], [(_, Step::Op(Op::Collection(it)))] if it.only_creates());
+        let mut attempts = Attempts {
+            transaction: self,
+            is_blind: self.keys.iter().map(|it| self.overwrites(it)).collect(),
+            target: target.pinned(),
+            reading: if creates && self.watched.is_empty() {
+                Reading::Skipped
+            } else {
+                Reading::Separate
+            },
+            may_claim: may_write,
+        };
+        while Instant::now() < deadline {
+            let (began, mut own) = (Instant::now(), Lease::default());
+            match boxed(attempts.next(&mut own)).await {
+                Ok(Some(reply)) => {
+                    lease.absorb(own);
+                    return Ok(reply);
+                }
+                Ok(None) | Err(Error::Precondition { .. }) => {}
+                Err(error) if error.is_keyspace_changed() => attempts.target = target.pinned(),
+                Err(error) if matches!(error.status(), Status::NotApplied | Status::Replaced) => {}
+                Err(error) => return Err(error),
+            }
+            // The backoff does not grow, or a node that keeps winning would starve the others.
+            sleep(began.elapsed().min(MAX_BACKOFF) * (target.seed() % 64) as u32 / 64).await;
+        }
+        Err(out_of_time())
+    }
+}
+
+impl Attempts<'_> {
+    /// Returns `None` if the keys have changed while they were read.
+    async fn next(&mut self, lease: &mut Lease) -> Result<Option<Reply>, Error> {
+        let reading = std::mem::replace(&mut self.reading, Reading::Separate);
+        let read = match self.read(reading).await {
+            Err(error)
+                if reading == Reading::Together && error.status() == Status::ValueTooLarge =>
+            {
+                self.may_claim = false;
+                return Ok(None);
+            }
+            read => read?,
+        };
+        self.target.tick();
+        let (Transaction { keys, watched, .. }, target) = (self.transaction, &self.target);
+        let (mut snapshots, mut seen) = (Vec::new(), Vec::new());
+        for (key, (mut snapshot, revision)) in keys.iter().zip(read) {
+            snapshot.is_disturbed = watched.get(key).is_some_and(|it| Some(*it) != revision);
+            snapshots.push(snapshot);
+            seen.extend(revision.map(|it| (key, it)));
+        }
+        let reply = self
+            .transaction
+            .apply(&mut snapshots, target, lease)
+            .await?;
+        if snapshots
+            .iter()
+            .any(|it| it.state.change != Change::Nothing)
+        {
+            let items = keys.iter().zip(snapshots).zip(&self.is_blind);
+            let items =
+                Vec::from_iter(items.map(|((key, it), is_blind)| item(key, it, *is_blind, target)));
+            target.client.transact(items).settle().await?;
+        } else if reading == Reading::Separate && reply != Reply::NullArray {
+            let again = Vec::from_iter(seen.iter().map(|it| boxed(Revision::read(it.0, target))));
+            let again: Vec<_> = Result::from_iter(join_all(again).await)?;
+            if seen.iter().map(|it| it.1).ne(again) {
+                if self.may_claim {
+                    self.reading = Reading::Together;
+                }
+                return Ok(None);
+            }
+        }
+        Ok(Some(reply))
+    }
+
+    /// Returns a snapshot of each key, and the revisions of those that were read.
+    async fn read(&self, reading: Reading) -> Result<Vec<(Snapshot, Option<Revision>)>, Error> {
+        let (keys, target) = (&self.transaction.keys, &self.target);
+        if reading == Reading::Together {
+            let gets = Vec::from_iter(keys.iter().map(|it| target.client.get(it.clone())));
+            let mut all = Vec::new();
+            for result in target.client.transact(gets).settle().await? {
+                let snapshot = Snapshot::of(result.found, target)?;
+                let revision = snapshot.revision(result.version, target);
+                all.push((snapshot, Some(revision)));
+            }
+            return Ok(all);
+        }
+        let mut reads = Vec::new();
+        for (key, &is_blind) in keys.iter().zip(&self.is_blind) {
+            reads.push(boxed(async move {
+                if is_blind || reading == Reading::Skipped {
+                    return Ok((Snapshot::default(), None));
+                }
+                let (snapshot, revision) = Snapshot::read_with_revision(key, target).await?;
+                Ok((snapshot, Some(revision)))
+            }));
+        }
+        join_all(reads).await.into_iter().collect()
+    }
+}
+
+fn item(key: &Bytes, snapshot: Snapshot, is_blind: bool, target: &Target) -> TransactionItem {
+    let conditions = conditions(&snapshot, target)
+        .into_iter()
+        .filter(|_| !is_blind);
+    match change(key, snapshot, target) {
+        Some(write) => conditions.fold(write, Write::condition).into(),
+        None => conditions
+            .fold(target.client.check(key.clone()), Check::condition)
+            .into(),
+    }
+}
