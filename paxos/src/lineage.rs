@@ -226,6 +226,7 @@ mod tests {
         lineage.add_details_to(&mut carried, at(300), 4);
         let head = RecordHead {
             stamp: at(310),
+            version: at(310),
             op_id: at(300),
             ..RecordHead::ABSENT
         };
@@ -262,6 +263,7 @@ mod tests {
             assert!(carried.len() <= MOST_CARRIED);
             let record = Record {
                 stamp: at(701),
+                version: at(701),
                 op_id: at(700),
                 lineage: carried,
                 ..Record::absent()
@@ -284,6 +286,7 @@ mod tests {
     ) {
         let head = RecordHead {
             stamp: at(stamp),
+            version: at(stamp),
             op_id: at(op_id),
             reach: at(reach),
             ..RecordHead::ABSENT

@@ -34,6 +34,7 @@ pub struct Transact {
     items: Vec<TransactionItem>,
     op_id: OpId,
     settles: bool,
+    may_claim: bool,
 }
 
 impl Client {
@@ -58,6 +59,7 @@ impl Client {
             items,
             op_id: OpId::ZERO,
             settles: false,
+            may_claim: true,
         }
     }
 
@@ -146,6 +148,13 @@ impl Transact {
     /// See [`Write::report_refusal`](super::Write::report_refusal).
     pub fn report_refusal(mut self, refusal: &Refusal) -> Self {
         self.draft.refusal = Some(refusal.clone());
+        self
+    }
+
+    /// Sets whether reads may claim their keys, for a remote client that may lack the right.
+    #[doc(hidden)]
+    pub fn may_claim(mut self, may_claim: bool) -> Self {
+        self.may_claim = may_claim;
         self
     }
 
@@ -244,10 +253,19 @@ impl Transact {
     /// changing, and the client may claim them.
     async fn read(&self, deadline: Instant) -> Result<Option<Vec<ItemOutcome>>, Error> {
         let client = self.draft.client.pinned();
-        let may_claim = client
-            .rights()
-            .check(client.keyspace(), Right::Write)
-            .is_ok();
+        let may_claim = self.may_claim
+            && client
+                .rights()
+                .check(client.keyspace(), Right::Write)
+                .is_ok();
+        // Reads are charged singly, so two passes may never fit into a small request quota.
+        let quota = client
+            .topology()
+            .keyspace_named(client.keyspace())
+            .map_or(0, |it| it.max_requests as usize);
+        if may_claim && (1..2 * self.items.len()).contains(&quota) {
+            return Ok(None);
+        }
         // After longer, a version of zero could hide a write and its collected delete.
         let deadline = deadline.min(end_of(Times::default().op_lifetime));
         let read = async |item: &TransactionItem| {

@@ -122,6 +122,7 @@ pub(super) async fn transact(
     let refusal = Refusal::default();
     let transaction = client
         .transact(checked)
+        .may_claim(rights.check(client.keyspace(), Right::Write).is_ok())
         .timeout(deadline.left())
         .report_refusal(&refusal);
     let transaction = match id {

@@ -249,7 +249,8 @@ mod tests {
             last = number;
         }
         assert_eq!(RequestId::UNHEEDED.owner(), Owner::Nobody);
-        assert_eq!(RequestId(u64::MAX).owner(), Owner::Nobody);
+        // All tags are in use.
+        assert_eq!(RequestId(u64::MAX).owner(), Owner::Transaction);
     }
 
     #[test]

@@ -182,5 +182,8 @@ fn transactions_are_what_they_were() {
         [commit, Decision::Aborted, Decision::Cancelled],
         next,
     ));
-    assert_eq!(blake3::hash(&all).to_hex().as_str(), "GOLDEN");
+    assert_eq!(
+        blake3::hash(&all).to_hex().as_str(),
+        "35c55279302654a91e3025b7cb4821c71872d2909fc4e6fabd4aa95c1cfbbe36"
+    );
 }
