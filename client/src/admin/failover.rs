@@ -22,8 +22,7 @@ impl Client {
     ) -> Result<(), Error> {
         self.require(Version::FAILOVER, "a failover").await?;
         let request = |epoch| ClientRequest::ChangeRegion(change.clone(), epoch);
-        let asked = self.request_change(request, timeout).await;
-        self.await_change(asked, is_made).await
+        self.make_change(request, timeout, is_made).await
     }
 
     /// Reads a page of a node's abandoned replicas, from this unit on.

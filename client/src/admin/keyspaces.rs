@@ -441,8 +441,8 @@ impl Client {
         };
         let is_made = |settings| id().is_some_and(|id| has(&self.core.names(), id, settings));
         let request = |epoch| encode(change.clone(), first.extended.clone(), epoch);
-        let asked = self.request_change(request, self.core.timeout()).await;
-        self.await_change(asked, |_| is_made(&first)).await?;
+        self.make_change(request, self.core.timeout(), |_| is_made(&first))
+            .await?;
         let Some(millis) = second else { return Ok(()) };
         let asked = match id() {
             Some(id) => {

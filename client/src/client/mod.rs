@@ -413,10 +413,38 @@ impl Client {
         self.request_change(request, timeout).await
     }
 
+    /// Requests and awaits a change. An attempt in doubt has failed for good if the epoch right
+    /// after its own lacks the change, and is then repeated.
+    pub(crate) async fn make_change(
+        &self,
+        request: impl Fn(Epoch) -> ClientRequest,
+        timeout: Duration,
+        is_made: impl Fn(&Topology) -> bool,
+    ) -> Result<(), Error> {
+        let (deadline, mut next) = (end_of(timeout), Epoch(0));
+        let left = || deadline.saturating_duration_since(Instant::now());
+        loop {
+            let noting = |epoch: Epoch| {
+                next = Epoch(epoch.0 + 1);
+                request(epoch)
+            };
+            let asked = self.request_change(noting, left()).await;
+            let has_lost = asked.as_ref().is_err_and(Error::is_indefinite)
+                && left() > 4 * BACKOFF
+                && self
+                    .refresh_topology()
+                    .await
+                    .is_ok_and(|it| it.epoch == next && !is_made(&it));
+            if !has_lost {
+                return self.await_change(asked, is_made).await;
+            }
+        }
+    }
+
     /// Makes a change in the epoch that this client knows, or else in a later one.
     pub(crate) async fn request_change(
         &self,
-        request: impl Fn(Epoch) -> ClientRequest,
+        mut request: impl FnMut(Epoch) -> ClientRequest,
         timeout: Duration,
     ) -> Result<(), Error> {
         let deadline = end_of(timeout);
