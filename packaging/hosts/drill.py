@@ -35,7 +35,9 @@ def drill(fleet: Fleet) -> None:
     cut_at = time.monotonic()
     for command in ["token revoke shop", "keyspace create during --replicas us=3"]:
         follow(fleet, "db5", f"sudo dunlin {command} --timeout 60s")
-    fleet.run("db2", "head -c 20M /dev/urandom > large; sudo dunlin put --keyspace ledger large < large")
+    fleet.run(
+        "db2", "head -c 20M /dev/urandom > large; sudo dunlin put --keyspace ledger large < large"
+    )
     fleet.run("db2", "sudo dunlin delete --keyspace ledger gone")
     plan = ask(fleet, "db5", "region failover eu --dry-run")
     announced = plan["unchanged"] | {it["keyspace"]: it["loss"] for it in plan["keyspaces"]}
@@ -62,7 +64,9 @@ def drill(fleet: Fleet) -> None:
     [export] = fleet.path("db2", "lost-writes").iterdir()
     for name, loss in PLAN.items():
         acknowledged = eu[name] | us[name]
-        stored = keys_in(fleet.run("db1", f"sudo dunlin export --keyspace {name} --level each-quorum"))
+        stored = keys_in(
+            fleet.run("db1", f"sudo dunlin export --keyspace {name} --level each-quorum")
+        )
         lost, times = acknowledged.keys() - stored, list(us[name].values())
         gaps = [
             max(b - a for a, b in itertools.pairwise(times) if (a < reconnected_at) == is_outage)
@@ -80,9 +84,9 @@ def drill(fleet: Fleet) -> None:
 
 
 def apply_the_export(fleet: Fleet, folder: str) -> None:
-    refused(fleet, "db2", "sudo dunlin get --keyspace ledger large", "")
+    refused(fleet, "db2", "sudo dunlin get --keyspace ledger large", "NOT_FOUND")
     fleet.run("db2", "sudo dunlin get --keyspace ledger gone")
     follow(fleet, "db2", f"sudo dunlin import --keyspace ledger {folder}/puts.jsonl")
     follow(fleet, "db2", f"sudo cat {folder}/deletes.jsonl | sudo dunlin batch --keyspace ledger")
     fleet.run("db2", "sudo dunlin get --keyspace ledger large | cmp large")
-    assert fleet.attempt("db2", "sudo dunlin get --keyspace ledger gone").returncode == 1
+    refused(fleet, "db2", "sudo dunlin get --keyspace ledger gone", "NOT_FOUND")

@@ -1,6 +1,7 @@
 //! `Client`: a connection to one cluster.
 
 pub(crate) mod background;
+mod changes;
 pub(crate) mod levels;
 pub(crate) mod pinning;
 pub(crate) mod regions;
@@ -12,11 +13,8 @@ use std::time::Duration;
 
 use dunlin_protocol::Epoch;
 use dunlin_protocol::message::{Admission, ClientRequest, Health, Joining, NodeSummary, ReplyBody};
-use dunlin_protocol::{
-    Change, ClusterId, KeyspaceId, NodeId, OpId, Outcome, Size, Status, Topology,
-};
+use dunlin_protocol::{ClusterId, KeyspaceId, NodeId, OpId, Outcome, Size, Status, Topology};
 use tokio::io::AsyncRead;
-use tokio::time::{Instant, sleep};
 
 use crate::Boxed;
 use crate::client::pinning::KeyspacePin;
@@ -28,11 +26,7 @@ use crate::options::Options;
 use crate::request::{Get, GetMany, GetStream, OutcomeQuery, PutStream, Update, Write, WriteMany};
 use crate::scan::Scan;
 use crate::session::history::History;
-use crate::time::ticks::end_of;
 use crate::value::{FromBytes, IntoBytes};
-
-/// Backoff before a change is sent again in the same epoch.
-const BACKOFF: Duration = Duration::from_millis(20);
 
 /// A client of one cluster.
 ///
@@ -397,92 +391,6 @@ impl Client {
     /// Fails if the node does not answer in time.
     pub async fn status_of(&self, node: NodeId, timeout: Duration) -> Result<ClusterStatus, Error> {
         self.status_by(vec![node], timeout).await
-    }
-
-    /// Lets members join, leave or replace each other. Returns once that is decided. Partitions
-    /// still move then, and the [topology](Self::refresh_topology) says which.
-    ///
-    /// # Errors
-    /// Fails if the change is not possible. After [`Error::Indefinite`] it may still be made. The
-    /// topology shows whether it was.
-    pub async fn change_members(&self, change: Change, timeout: Duration) -> Result<(), Error> {
-        let request = |epoch| ClientRequest::Change {
-            change: change.clone(),
-            epoch: Some(epoch),
-        };
-        self.request_change(request, timeout).await
-    }
-
-    /// Requests and awaits a change. An attempt in doubt has failed for good if the epoch right
-    /// after its own lacks the change, and is then repeated.
-    pub(crate) async fn make_change(
-        &self,
-        request: impl Fn(Epoch) -> ClientRequest,
-        timeout: Duration,
-        is_made: impl Fn(&Topology) -> bool,
-    ) -> Result<(), Error> {
-        let (deadline, mut next) = (end_of(timeout), Epoch(0));
-        let left = || deadline.saturating_duration_since(Instant::now());
-        loop {
-            let noting = |epoch: Epoch| {
-                next = Epoch(epoch.0 + 1);
-                request(epoch)
-            };
-            let asked = self.request_change(noting, left()).await;
-            let has_lost = asked.as_ref().is_err_and(Error::is_indefinite)
-                && left() > 4 * BACKOFF
-                && self
-                    .refresh_topology()
-                    .await
-                    .is_ok_and(|it| it.epoch == next && !is_made(&it));
-            if !has_lost {
-                return self.await_change(asked, is_made).await;
-            }
-        }
-    }
-
-    /// Makes a change in the epoch that this client knows, or else in a later one.
-    pub(crate) async fn request_change(
-        &self,
-        mut request: impl FnMut(Epoch) -> ClientRequest,
-        timeout: Duration,
-    ) -> Result<(), Error> {
-        let deadline = end_of(timeout);
-        loop {
-            let topology = self.core.topology();
-            let nodes = topology.members.iter().map(|m| m.id).collect();
-            self.check_unrenamed(&topology)?;
-            let request = request(topology.epoch);
-            let left = deadline.saturating_duration_since(Instant::now());
-            match self.administer(request, nodes, left).await {
-                Err(error) if error.status() == Status::StaleEpoch && left > 4 * BACKOFF => {
-                    if self.refresh_topology().await?.epoch == topology.epoch {
-                        // The node that was asked has yet to hear of the newer one.
-                        sleep(BACKOFF).await;
-                    }
-                }
-                ended => return ended.map(drop),
-            }
-        }
-    }
-
-    /// Like [`change_members`](Self::change_members), through one node and in any epoch. This is
-    /// for [`Change::Recover`], which names its epoch itself.
-    ///
-    /// # Errors
-    /// Fails likewise.
-    pub async fn change_members_by(
-        &self,
-        node: NodeId,
-        change: Change,
-        timeout: Duration,
-    ) -> Result<(), Error> {
-        let request = ClientRequest::Change {
-            change,
-            epoch: None,
-        };
-        self.administer(request, vec![node], timeout).await?;
-        Ok(())
     }
 
     /// Lets a node serve no clients from now on, because it is about to be stopped, or serve them

@@ -7,15 +7,11 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use dunlin_client::{Client, Consistency, ParseConsistencyError, named_file};
-use dunlin_node::config::{LogFormat, Wan, check_public_address, ip_of, listen_address};
-use dunlin_protocol::forms::{is_word, parse_integer, parse_size, trim, unquote};
-use dunlin_protocol::{
-    Key, OpId, Partitioning, Stamp, Status, UploadId, parse_duration, parse_ttl,
-};
+use dunlin_node::config::{LogFormat, Wan, check_public_address};
+use dunlin_protocol::forms::{parse_size, trim, unquote};
+use dunlin_protocol::{Key, OpId, Stamp, Status, UploadId, parse_duration, parse_ttl};
 
-use super::args::{
-    Args, Format, RawCas, RawCommon, RawDev, RawGet, RawOutcome, RawPut, RawServe, RawTask,
-};
+use super::args::{Args, Format, RawCas, RawCommon, RawGet, RawOutcome, RawPut, RawTask};
 use crate::cli::backup::{Backup, Restore};
 use crate::cli::data::edit::Edit;
 use crate::cli::data::terms::{Terms, op_id};
@@ -328,122 +324,6 @@ impl TryFrom<RawCommon> for Common {
             at_prompt: false,
             client: None,
         })
-    }
-}
-
-impl TryFrom<RawDev> for Dev {
-    type Error = Failure;
-
-    fn try_from(raw: RawDev) -> Result<Self, Failure> {
-        let wrong = |flag: &str, why: String| Failure::usage(format!("{flag}: {why}"));
-        let round_trips = raw.wan.as_deref().map(str::parse).transpose();
-        let round_trips = round_trips.map_err(|why| wrong("--wan", why))?;
-        let loss = raw.wan_loss.as_deref().map(str::parse).transpose();
-        let loss = loss.map_err(|why| wrong("--wan-loss", why))?;
-        let traces = raw.traces.as_deref().map(dunlin_node::config::traces_url);
-        let traces = traces.transpose().map_err(|why| wrong("--traces", why))?;
-        if raw.nodes.is_some_and(|n| n == 0 || n > MAX_NODES) {
-            return Err(Failure::usage(format!(
-                "--nodes must be between 1 and {MAX_NODES}"
-            )));
-        }
-        let port = match raw.port.as_deref() {
-            None => None,
-            Some(text) if is_word(text, "auto") => Some(Port::Auto),
-            Some(text) => match parse_integer::<u16>(text) {
-                // The further nodes, and the HTTP interface of each, need ports above this one.
-                Ok(port) if (1..=u16::MAX - 300).contains(&port) => Some(Port::From(port)),
-                _ => {
-                    return Err(Failure::usage(format!(
-                        "--port must be `auto` or a number from 1 to 65235, not `{text}`"
-                    )));
-                }
-            },
-        };
-        let name = raw.address.clone().filter(|host| ip_of(host).is_none());
-        let address = match &name {
-            Some(name) if name.contains(':') => {
-                return Err(Failure::usage(
-                    "--address takes no port: that is what --port is for",
-                ));
-            }
-            Some(name) => {
-                let found = listen_address(&format!("{name}:0"));
-                Some(
-                    found
-                        .map_err(|why| Failure::usage(format!("--address: {why}")))?
-                        .ip(),
-                )
-            }
-            None => raw.address.as_deref().and_then(ip_of),
-        };
-        if address.is_some_and(|address| address.is_unspecified()) {
-            let message = "--address: name the address at which other machines reach this one. In a container, pass --open-to-everybody instead";
-            return Err(Failure::usage(message));
-        }
-        for (flag, names) in [("--regions", &raw.regions), ("--zones", &raw.zones)] {
-            if names.iter().any(|name| name.is_empty()) {
-                return Err(Failure::usage(format!(
-                    "{flag} contains an empty name: separate the names by single commas"
-                )));
-            }
-        }
-        if let Some(Err(error)) = raw.partition_bits.map(Partitioning::new) {
-            return Err(Failure::usage(format!("--partition-bits: {error}")));
-        }
-        Ok(Self {
-            nodes: raw.nodes,
-            data: raw.data,
-            port,
-            address,
-            name,
-            regions: raw.regions,
-            zones: raw.zones,
-            partition_bits: raw.partition_bits,
-            traces,
-            redis_split: raw.redis_split,
-            is_exposed: raw.open_to_everybody,
-            has_chaos: raw.chaos,
-            wan: round_trips.map(|it| Wan::new(it, loss.unwrap_or_default())),
-            log_format: raw.log_format.map(log_format).unwrap_or_default(),
-        })
-    }
-}
-
-impl TryFrom<RawServe> for Serve {
-    type Error = Failure;
-
-    fn try_from(raw: RawServe) -> Result<Self, Failure> {
-        let listen = raw.listen.as_deref().map(listen_address).transpose();
-        let listen = listen.map_err(|why| Failure::usage(format!("--listen: {why}")))?;
-        let RawServe {
-            config,
-            data,
-            pid_file,
-            stop_with_stdin,
-            ..
-        } = raw;
-        let config = config.and_then(named_file).ok_or_else(|| {
-            Failure::usage("name the configuration file with --config or in DUNLIN_CONFIG")
-        })?;
-        Ok(Self {
-            config,
-            data,
-            listen,
-            pid_file,
-            stop_with_stdin,
-            log_format: raw.log_format.map(log_format),
-            is_exposed: raw.expose,
-            only_checks: raw.check,
-            may_run: raw.running,
-        })
-    }
-}
-
-fn log_format(typed: Format) -> LogFormat {
-    match typed {
-        Format::Text => LogFormat::Text,
-        Format::Json => LogFormat::Json,
     }
 }
 

@@ -11,6 +11,7 @@ pub(crate) mod ignored;
 pub(crate) mod manual;
 #[cfg(test)]
 mod reference;
+pub(crate) mod servers;
 pub(crate) mod suggestions;
 #[cfg(test)]
 mod tests;

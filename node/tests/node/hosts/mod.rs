@@ -246,7 +246,8 @@ fn cluster_gets_a_second_region_and_a_witness() {
     }
     let mut network = Network::new(7);
     found_with(&mut network, "partition_bits = 6\n");
-    let [label, invite, place] = &blocks("docs/regions.md", "Setting up")[..] else {
+    let [label, invite, place] = &blocks("docs/reference/manual-setup.md", "A second region")[..]
+    else {
         panic!("the guide has three blocks");
     };
     let (export, _) = label.split_once('\n').expect("it names the context first");

@@ -29,8 +29,8 @@ use crate::cli::dev::processes::Processes;
 use crate::cli::dev::{Folder, Signals, await_start, ports};
 use crate::cli::failure::Failure;
 use crate::cli::lock::{End, Job, Mask, ignores};
-use crate::cli::syntax::args::RawDev;
 use crate::cli::syntax::command::{Dev, Port};
+use crate::cli::syntax::servers::RawDev;
 use crate::cli::terminal::output::{Output, say};
 
 /// How long the command may take to end after Ctrl-C, and again after SIGTERM.
