@@ -256,10 +256,11 @@ fn cluster_gets_a_second_region_and_a_witness() {
         add(&mut network, host, 0, &format!("{export}; {invite}"));
     }
     let told = network.sh(0, &format!("{export}; {place}"));
-    assert!(
-        told.contains("none: a witness") && !told.contains("members and keyspaces cannot"),
-        "{told}"
-    );
+    assert!(!told.contains("members and keyspaces cannot"), "{told}");
+    // The witness gets a replica of `system`, and of nothing else.
+    let listed = patiently("dunlin region list | grep -x \"ca-central-1 .*  system 1\"");
+    network.sh(0, &format!("{export}; {listed}"));
+    network.sh(0, &format!("{export}; dunlin node wait"));
     // The witness lets the second region change the topology without the first one.
     (1..=3).for_each(|host| network.unplug(host, true));
     let dunlin = "dunlin --context context.toml --at 10.0.0.4:7400";
