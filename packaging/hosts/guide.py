@@ -9,7 +9,7 @@ from fleet import SOURCE, Fleet, until
 
 
 def blocks(page: str, heading: str) -> list[str]:
-    """Returns the shell blocks of a section, without those of its subsections."""
+    """Returns the shell blocks of a section, without its subsections."""
     section = (SOURCE / "docs" / page).read_text().split(f"\n## {heading}\n")[1].split("\n##")[0]
     return re.findall(r"```sh\n(.*?)\n```", section, re.DOTALL)
 

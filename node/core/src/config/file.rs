@@ -130,8 +130,8 @@ pub struct FounderSection {
     /// `address`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub host: Option<String>,
-    /// The node's share of the data, relative to the other nodes. 0 makes a witness, which holds no
-    /// data but can vote on topology changes. Default: 256.
+    /// The node's share of the data, relative to the other nodes. 0 makes a witness, which holds
+    /// only keyspaces that survive a region. Default: 256.
     #[serde(
         default = "default_weight",
         deserialize_with = "field::integer::<_, u16, _>"

@@ -24,8 +24,8 @@ pub(crate) struct RawSite {
     /// its address]
     #[arg(long, value_name = "NAME")]
     host: Option<String>,
-    /// Share of the data, relative to the other nodes. 0 makes a witness, which holds no data but
-    /// can vote on topology changes [default: 256]
+    /// Share of the data, relative to the other nodes. 0 makes a witness, which holds only
+    /// keyspaces that survive a region [default: 256]
     #[arg(long, value_name = "N")]
     weight: Option<u16>,
     /// Number of nodes on the new machine. Each takes its own share of the data [default: 1]

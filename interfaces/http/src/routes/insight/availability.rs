@@ -25,7 +25,7 @@ struct Consequence {
     impact: &'static str,
     /// The keyspaces that are affected.
     keyspaces: Vec<String>,
-    /// Those of them whose default levels still work for all keys, in at least one region.
+    /// The keyspaces whose default levels still work for all keys, in at least one region.
     serving: Vec<String>,
     /// The region that is unreachable. Otherwise `null`.
     region: Option<String>,
@@ -74,7 +74,7 @@ impl Availability {
     }
 }
 
-/// Returns those of the keyspaces whose default levels work. They all have the same replicas.
+/// Returns the keyspaces whose default levels work. They all have the same replicas.
 fn serving(
     names: &[String],
     topology: &Topology,
