@@ -146,6 +146,7 @@ mod attempts;
 mod changes;
 mod chunks;
 mod client;
+mod collections;
 mod connecting;
 #[cfg(feature = "context")]
 mod context;
@@ -179,7 +180,7 @@ pub use dunlin_protocol::{
 };
 
 pub use dunlin_protocol::message::{NodeSettings, SettingChange};
-pub use dunlin_protocol::{ClusterSetting, ClusterSettings};
+pub use dunlin_protocol::{Cell, ClusterSetting, ClusterSettings, CollectionKind};
 pub use dunlin_protocol::{
     Consistency, DefaultLevels, ExtendedSettings, Failover, KeyspaceSettings,
     ParseConsistencyError, RegionAnswers, RegionOutage, RegionSettings, RegionalReceipt,
@@ -200,6 +201,7 @@ pub use chunks::Download;
 #[doc(hidden)]
 pub use chunks::read_ahead::ReadAhead;
 pub use client::{Client, ClusterStatus};
+pub use collections::{Contains, Map, Set};
 #[cfg(feature = "context")]
 pub use context::{Context, ContextError, Pointer};
 #[allow(deprecated)]

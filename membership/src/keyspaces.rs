@@ -71,6 +71,16 @@ pub enum KeyspaceError {
         "`--serial off` is chosen when a keyspace is created, because writes that one region confirms and serial operations cannot share a key: create another keyspace in place of `{0}`, and copy the keys there"
     )]
     SerialFixed(String),
+    /// A keyspace cannot become merging.
+    #[error(
+        "`--merging` is chosen when a keyspace is created: create another keyspace in place of `{0}`"
+    )]
+    MergingFixed(String),
+    /// A merging keyspace would have other settings than it implies.
+    #[error(
+        "`--merging` implies `--serial off` and a partition per name: leave out `--serial` and `--partition-by`"
+    )]
+    MergingImplies,
     /// A default level is `serial` in a keyspace without serial operations.
     #[error("the level serial needs `--serial global` or a home region, not `--serial off`")]
     SerialOff,
@@ -95,6 +105,8 @@ impl KeyspaceError {
             | Self::NoRegion { .. }
             | Self::HomeWithoutReplicas(_)
             | Self::SerialFixed(_)
+            | Self::MergingFixed(_)
+            | Self::MergingImplies
             | Self::Name(_)
             | Self::TooMany
             | Self::NoRoom

@@ -83,6 +83,10 @@ pub enum Canary {
     CommitIgnoresAbort,
     /// A recovery releases a claim unchanged, although the transaction has committed.
     RecoveryDropsWrites,
+    /// A backup saves the old value of a claimed key. Only a test of backups plants this.
+    BackupIgnoresClaim,
+    /// Deleting a map also deletes the maps with similar names.
+    DeleteCrossesNames,
     /// Clients and nodes take on every request, however long it has to wait.
     NothingIsShed,
     /// A node reports nothing wrong while its disk hangs.
@@ -131,6 +135,7 @@ impl Canary {
         Self::ReadIgnoresClaim,
         Self::CommitIgnoresAbort,
         Self::RecoveryDropsWrites,
+        Self::DeleteCrossesNames,
         Self::NothingIsShed,
         Self::HungDiskIsHealthy,
         Self::SickNodeVouches,

@@ -65,6 +65,14 @@ impl Key {
         &self.0
     }
 
+    /// Removes the first `len` bytes, unless none would be left.
+    #[doc(hidden)]
+    pub fn strip(&mut self, len: usize) {
+        if len < self.0.len() {
+            bytes::Buf::advance(&mut self.0, len);
+        }
+    }
+
     /// The bytes, without a copy.
     pub fn to_bytes(&self) -> Bytes {
         self.0.clone()

@@ -17,6 +17,7 @@
 mod answer;
 pub mod availability;
 mod canary;
+mod cell;
 mod chunk_key;
 pub mod codec;
 mod command;
@@ -62,6 +63,7 @@ pub mod x509;
 
 pub use answer::Answer;
 pub use canary::Canary;
+pub use cell::{Cell, CollectionKind};
 pub use chunk_key::ChunkKey;
 pub use command::{Command, CommandError, hash};
 pub use concurrency::{ConcurrencyLimit, LoadClass, Ticket};
@@ -101,6 +103,6 @@ pub use topology::{
 pub use topology::{ClusterSetting, ClusterSettings};
 pub use topology::{DefaultLevels, ExtendedSettings, FormerName, KeyspaceSettings};
 pub use topology::{Extended, Extension, NeedsFinish, RegionSettings, Replication, Serial};
-pub use topology::{Failover, RegionOutage};
+pub use topology::{Failover, Hold, RegionOutage};
 pub use trace_parent::{ParseTraceError, TraceParent};
 pub use version::Version;

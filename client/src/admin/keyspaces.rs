@@ -20,7 +20,7 @@ use crate::task::Task;
 use crate::time::ticks::end_of;
 
 /// Delay between two looks at the topology.
-const POLL_INTERVAL: Duration = Duration::from_millis(20);
+pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// How long a near node may take to say what it holds.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
 /// The length from which an upload first asks all nodes how much its keyspace holds.
@@ -47,6 +47,8 @@ pub struct KeyspaceStatus {
     pub write_level: Consistency,
     /// Which failures it survives.
     pub survives: Survival,
+    /// Whether it holds [maps and sets](KeyspaceSettings::merging).
+    pub is_merging: bool,
 }
 
 /// Administration of keyspaces. `dunlin keyspace` does the same.
@@ -93,6 +95,7 @@ impl Client {
         name: &str,
         settings: &KeyspaceSettings,
     ) -> Result<(), Error> {
+        let settings = &settings.clone().with_implied();
         let change = Change::CreateKeyspace {
             name: name.to_owned(),
             settings: settings.basic.clone(),
@@ -276,6 +279,7 @@ impl Client {
         );
         let keyspaces = readable.map(|keyspace| KeyspaceStatus {
             survives: survivals[usize::from(keyspace.assignment)].clone(),
+            is_merging: self.is_merging(keyspace.id),
             keep_deleted: kept.get(&keyspace.id).copied().map(Duration::from_millis),
             read_level: self.default_levels(keyspace.id).read_in(keyspace),
             write_level: self.default_levels(keyspace.id).write_in(keyspace),
@@ -378,7 +382,7 @@ impl Client {
     }
 
     /// How long any node may take to say what it holds. It may have to be connected first.
-    fn status_timeout(&self) -> Duration {
+    pub(super) fn status_timeout(&self) -> Duration {
         STATUS_TIMEOUT + self.distance() * 4
     }
 
@@ -420,6 +424,9 @@ impl Client {
         settings: &KeyspaceSettings,
     ) -> Result<(), Error> {
         let extended = &settings.extended;
+        if extended.is_merging {
+            self.require(Version::MERGING, "a merging keyspace").await?;
+        }
         if !extended.levels.is_empty() {
             self.require(Version::DEFAULT_LEVELS, "a region-aware default level")
                 .await?;
@@ -524,7 +531,8 @@ impl Client {
 
 /// Returns the oldest message that can express a change.
 fn encode(change: Change, extended: ExtendedSettings, epoch: Epoch) -> ClientRequest {
-    if !extended.levels.is_empty() || extended.keep_deleted_millis.is_some() {
+    if !extended.levels.is_empty() || extended.keep_deleted_millis.is_some() || extended.is_merging
+    {
         return ClientRequest::ConfigureKeyspace(change, extended, epoch);
     }
     let epoch = Some(epoch);
@@ -555,6 +563,7 @@ fn has(names: &Names, id: KeyspaceId, settings: &KeyspaceSettings) -> bool {
     };
     let kept = names.keep_deleted_millis().get(&id).copied().unwrap_or(0);
     wanted == *keyspace
+        && (!extended.is_merging || names.is_merging(id))
         && basic.iter().all(has_replicas)
         && extended.regions.of(replication) == *replication
         && extended.levels_after(basic, names.levels(id)) == names.levels(id)

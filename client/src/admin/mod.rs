@@ -3,6 +3,7 @@
 pub(crate) mod auto_remove;
 pub(crate) mod comparison;
 mod failover;
+mod hold;
 pub(crate) mod hot;
 pub(crate) mod inspection;
 pub(crate) mod keyspaces;

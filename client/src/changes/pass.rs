@@ -6,7 +6,7 @@ use std::future::poll_fn;
 use std::time::Duration;
 
 use dunlin_protocol::message::{AskFeed, EntryView};
-use dunlin_protocol::{Content, Key, Millis, PartitionId, PartitionSet, Stamp, Status};
+use dunlin_protocol::{Content, Key, Millis, PartitionId, PartitionSet, Stamp, Status, Version};
 use tokio::time::{Instant, timeout_at};
 
 use super::feed::{Feed, FeedEvent, Mode};
@@ -35,6 +35,7 @@ pub struct Changes {
     fresh_since: Option<Instant>,
     timeout: Duration,
     page_bytes: u32,
+    marks_claims: bool,
     feed: Option<Feed>,
     pages: VecDeque<ChangePage>,
     /// The keys and bytes of the last reply, by which a background pass is paced.
@@ -68,6 +69,9 @@ pub struct Changed {
     pub expires_at: Millis,
     /// The value, or the manifest of its chunks. `None` if the key was deleted.
     pub content: Option<Content>,
+    /// Whether the content is missing because of [`Changes::mark_claims`].
+    #[doc(hidden)]
+    pub is_claimed: bool,
 }
 
 impl Client {
@@ -81,6 +85,7 @@ impl Client {
             fresh_since: None,
             timeout: Duration::from_secs(60),
             page_bytes: PAGE_BYTES,
+            marks_claims: false,
             feed: None,
             pages: VecDeque::new(),
             last_page: (0, 0),
@@ -121,6 +126,13 @@ impl Changes {
         self
     }
 
+    /// Leaves out the content of keys that a transaction has claimed, and may have changed.
+    #[doc(hidden)]
+    pub fn mark_claims(mut self) -> Self {
+        self.marks_claims = true;
+        self
+    }
+
     /// Returns the next page, or `None` at the end.
     ///
     /// # Errors
@@ -139,6 +151,8 @@ impl Changes {
             }
         };
         while self.pages.is_empty() && !feed.groups.is_empty() {
+            feed.asked.marks_claims =
+                self.marks_claims && self.client.cluster_version() >= Version::TRANSACTIONS;
             feed.asked.limit_bytes = self
                 .page_bytes
                 .min(self.client.step_keys().saturating_mul(ENTRY_BYTES));
@@ -237,6 +251,7 @@ fn split(feed: &Feed, entries: Vec<EntryView>) -> VecDeque<ChangePage> {
         let partition = feed.holders.partition_of(&entry.key);
         if let Ok(at) = pages.binary_search_by_key(&partition, |page| page.partition) {
             pages[at].changes.push(Changed {
+                is_claimed: entry.content.is_none(),
                 key: entry.key,
                 version: entry.version,
                 expires_at: entry.expires_at,

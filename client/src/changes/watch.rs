@@ -37,6 +37,8 @@ const TOLD_BYTES: usize = 32 << 10;
 pub struct WatchRequest {
     client: Client,
     prefix: Result<Bytes, Error>,
+    /// The length of a map's or set's prefix, which events omit.
+    base_len: usize,
     is_exact: bool,
     is_initial: bool,
     keys_only: bool,
@@ -72,6 +74,7 @@ pub struct WatchRequest {
 pub struct Watch {
     client: Client,
     keyspace: KeyspaceId,
+    base_len: usize,
     feed: Feed,
     events: VecDeque<WatchEvent>,
     /// The last key that the reader has taken of the present page.
@@ -134,6 +137,7 @@ impl Client {
         WatchRequest {
             client: self.clone(),
             prefix: prefix.into_bytes().map_err(Error::from),
+            base_len: 0,
             is_exact: false,
             is_initial: false,
             keys_only: false,
@@ -143,6 +147,14 @@ impl Client {
 }
 
 impl WatchRequest {
+    pub(crate) fn within(self, prefix: Result<Bytes, Error>) -> Self {
+        Self {
+            base_len: prefix.as_ref().map_or(0, Bytes::len),
+            prefix,
+            ..self
+        }
+    }
+
     /// Begins with a [`Reset`](WatchEvent::Reset) and all live keys, unless the watch is resumed.
     pub fn initial(mut self) -> Self {
         self.is_initial = true;
@@ -209,6 +221,7 @@ impl WatchRequest {
             progress_at: Instant::now() + PROGRESS_EVERY,
             reported: None,
             has_failed: false,
+            base_len: self.base_len,
         };
         match &self.token {
             Some(token) => watch.feed.resume(token)?,
@@ -367,6 +380,11 @@ impl Stream for Watch {
                 if let WatchEvent::Progress { fresh: Some(fresh) } = &mut event {
                     // The reader may have come for it late.
                     *fresh += (self.progress_at - PROGRESS_EVERY).elapsed();
+                }
+                if let WatchEvent::Put(Entry { key, .. }) | WatchEvent::Delete { key, .. } =
+                    &mut event
+                {
+                    key.strip(self.base_len);
                 }
                 return Poll::Ready(Some(Ok(event)));
             }

@@ -28,6 +28,16 @@ impl Client {
         client
     }
 
+    /// Undoes [`background`](Self::background).
+    #[doc(hidden)]
+    #[must_use]
+    pub fn foreground(&self) -> Self {
+        Self {
+            is_background: false,
+            ..self.clone()
+        }
+    }
+
     /// Returns when a background request that is made now would be sent.
     #[doc(hidden)]
     pub fn next_step_at(&self) -> tokio::time::Instant {

@@ -88,6 +88,10 @@ impl Client {
         } else {
             least
         };
+        // A delete removes only what its region has seen, and waits for no other region.
+        if names.is_merging(keyspace) {
+            return (least, least);
+        }
         let all_quorums = if is_off { EachQuorum } else { QUORUM };
         (stronger(stronger(least, read), all_quorums), least)
     }

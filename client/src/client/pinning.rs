@@ -197,7 +197,9 @@ impl Client {
         loop {
             let (fixed, names) = (self.fixed(), self.core.names());
             let holder = names.holder(name);
-            let Some(keyspace) = holder.filter(|_| fixed.is_none() || fixed == holder) else {
+            let meant = holder.filter(|_| fixed.is_none() || fixed == holder);
+            let Some(keyspace) = meant.filter(|it| !self.needs_merging || names.is_merging(*it))
+            else {
                 // A node vouches for a topology only by saying that it has no newer one.
                 refreshes += 1;
                 let epoch = Some(names.topology.epoch);
@@ -208,6 +210,7 @@ impl Client {
                         continue;
                     }
                     return Err(match fixed {
+                        _ if meant.is_some() => not_merging(name),
                         Some(_) => Error::keyspace_changed(name),
                         None => Error::no_keyspace(name),
                     });
@@ -233,6 +236,13 @@ impl Client {
             });
         }
     }
+}
+
+fn not_merging(name: &str) -> Error {
+    let why = format!(
+        "maps and sets need a merging keyspace, and `{name}` is not one: create another with `dunlin keyspace create NAME --merging`"
+    );
+    Error::refused(Status::InvalidArgument, why)
 }
 
 impl KeyspacePin {

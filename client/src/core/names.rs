@@ -1,11 +1,11 @@
 //! `Names`: a topology, with the history of its keyspaces' names.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use dunlin_protocol::{
-    Canary, ClusterSettings, DefaultLevels, Epoch, FormerName, KeyspaceId, Operation, Topology,
-    Version,
+    Canary, ClusterSettings, DefaultLevels, Epoch, FormerName, Hold, KeyspaceId, Operation,
+    Topology, Version,
 };
 use serde::Deserialize;
 
@@ -30,6 +30,8 @@ struct Extension {
     auto_remove: AutoRemove,
     settings: ClusterSettings,
     created: BTreeMap<KeyspaceId, dunlin_protocol::Millis>,
+    merging: BTreeSet<KeyspaceId>,
+    hold: Option<Hold>,
 }
 
 #[derive(Debug, Default, Deserialize)]
@@ -54,6 +56,14 @@ impl Names {
     pub(crate) fn levels(&self, keyspace: KeyspaceId) -> DefaultLevels {
         let levels = self.extension.levels.get(&keyspace);
         levels.copied().unwrap_or_default()
+    }
+
+    pub(crate) fn is_merging(&self, keyspace: KeyspaceId) -> bool {
+        self.extension.merging.contains(&keyspace)
+    }
+
+    pub(crate) fn hold(&self) -> Option<&Hold> {
+        self.extension.hold.as_ref()
     }
 
     pub(crate) fn created_at(&self, keyspace: KeyspaceId) -> Option<dunlin_protocol::Millis> {

@@ -53,6 +53,11 @@ impl Get {
         }
     }
 
+    pub(crate) fn with_key(mut self, key: Result<bytes::Bytes, Error>) -> Self {
+        self.draft.set_key(key);
+        self
+    }
+
     /// Sets the consistency. The keyspace provides the default.
     pub fn consistency(mut self, consistency: impl Into<Option<Consistency>>) -> Self {
         self.draft.consistency = consistency.into();

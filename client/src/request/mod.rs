@@ -120,6 +120,13 @@ impl Draft {
         })
     }
 
+    fn set_key(&mut self, key: Result<Bytes, Error>) {
+        match key {
+            Ok(key) => self.key = key,
+            Err(error) => self.mistake = Some(error),
+        }
+    }
+
     /// Lets the request ask for a receipt. Returns the place where it will be.
     fn ask_for_receipt(&mut self, detail: Detail) -> Slot {
         self.receipt.insert(Slot::new(detail)).clone()

@@ -120,6 +120,11 @@ impl Write {
         Self::new(draft, mutation)
     }
 
+    pub(crate) fn with_key(mut self, key: Result<bytes::Bytes, Error>) -> Self {
+        self.draft.set_key(key);
+        self
+    }
+
     pub(crate) fn delete(client: &Client, key: impl IntoBytes) -> Self {
         Self::new(Draft::new(client, key), Mutation::Delete)
     }

@@ -109,10 +109,7 @@ impl Client {
     /// stops when a key still fails, or when the future is dropped. Deletes that are in flight may
     /// still take effect.
     pub fn delete_prefix(&self, prefix: impl IntoBytes) -> DeletePrefix {
-        DeletePrefix {
-            prefix: prefix.into_bytes().map_err(Error::from),
-            deletion: Deletion::new(self, None),
-        }
+        DeletePrefix::new(self, prefix.into_bytes().map_err(Error::from))
     }
 
     /// Like [`DeletePrefix::run`], for a list of keys.
@@ -131,6 +128,13 @@ impl Client {
 }
 
 impl DeletePrefix {
+    pub(crate) fn new(client: &Client, prefix: Result<Bytes, Error>) -> Self {
+        Self {
+            prefix,
+            deletion: Deletion::new(client, None),
+        }
+    }
+
     /// Sets the consistency level of the deletes. The default is the keyspace's write level.
     /// The keys are listed at least as strongly, whatever the keyspace's read level is.
     pub fn consistency(mut self, consistency: impl Into<Option<Consistency>>) -> Self {
@@ -147,10 +151,12 @@ impl DeletePrefix {
     /// Deletes all keys in any order, also for an empty prefix.
     #[doc(hidden)]
     pub async fn run(mut self, hooks: &mut impl DeleteHooks) -> DeleteReport {
-        self.deletion.client.is_background = true;
+        // Deleting a small map or set is an interactive request.
+        self.deletion.client.is_background |= !self.deletion.client.needs_merging;
         let scanned = async {
             let mut pages = self.keys()?;
             while let Some(entries) = pages.next_with_retries().await? {
+                self.deletion.client.is_background |= !pages.is_over();
                 let mut keys = entries.into_iter().map(|entry| entry.key).collect();
                 hooks.listed(&mut keys);
                 if self.deletion.start(&keys, hooks).await < keys.len() {
@@ -174,7 +180,8 @@ impl DeletePrefix {
         timeout: Duration,
         hooks: &mut impl DeleteHooks,
     ) -> DeleteReport {
-        self.deletion.client.is_background |= timeout >= PACED_SLICE;
+        self.deletion.client.is_background |=
+            timeout >= PACED_SLICE && !self.deletion.client.needs_merging;
         let scanned = async {
             let pages = narrow(self.scan()?).sorted().timeout(timeout).pages();
             self.deletion.slice(pages, timeout, hooks).await

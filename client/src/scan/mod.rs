@@ -72,6 +72,8 @@ pub struct Scan {
 pub struct Pages {
     client: Client,
     request: ScanRequest,
+    /// The prefix of a map or set. Bounds and entries omit it.
+    base: Bytes,
     kind: Kind,
     attributes_only: bool,
     /// Whether the caller has chosen the size of a page.
@@ -147,6 +149,7 @@ impl Scan {
         let pages = Pages {
             client,
             request,
+            base: Bytes::new(),
             kind: Kind::Unsorted,
             attributes_only: false,
             has_own_size: false,
@@ -165,6 +168,14 @@ impl Scan {
             pages,
             reading: Reading::Page(Vec::new().into_iter()),
         }
+    }
+
+    pub(crate) fn within(mut self, base: Result<Bytes, Error>) -> Self {
+        match base {
+            Ok(base) => (self.pages.request.prefix, self.pages.base) = (base.clone(), base),
+            Err(error) => self.pages.mistake = Some(error),
+        }
+        self
     }
 
     /// Returns the next entry. Returns `None` at the end, and after an error.
@@ -212,7 +223,9 @@ impl Scan {
 
     /// Returns only keys below this one.
     pub fn end(mut self, end: impl IntoBytes) -> Self {
-        self.pages.request.end = self.take(end);
+        self.pages.request.end = Some(self.take(end))
+            .filter(|it| *it != self.pages.base)
+            .unwrap_or_default();
         self
     }
 
@@ -293,6 +306,11 @@ impl Scan {
     /// [`Pages::keyspace_id`] with it, and resume through [`Client::pinned_to`].
     pub fn resume(mut self, cursor: impl Into<Option<ScanCursor>>) -> Self {
         self.pages.request.cursor = cursor.into();
+        let after = self.pages.cursor().and_then(|it| it.after.as_ref());
+        if after.is_some_and(|it| !it.as_bytes().starts_with(&self.pages.base)) {
+            let why = "the cursor comes from another map or set: begin without one";
+            self.pages.mistake = Some(Error::refused(Status::InvalidArgument, why));
+        }
         self
     }
 
@@ -302,7 +320,8 @@ impl Scan {
     }
 
     fn take(&mut self, from: impl IntoBytes) -> Bytes {
-        from.into_bytes().unwrap_or_else(|error| {
+        let based = |it: Bytes| [&self.pages.base[..], &it].concat().into();
+        from.into_bytes().map(based).unwrap_or_else(|error| {
             self.pages.mistake.get_or_insert(error.into());
             Bytes::new()
         })
@@ -318,6 +337,9 @@ impl Stream for Scan {
                 Reading::Page(entries) => {
                     if let Some(entry) = entries.next() {
                         return Poll::Ready(Some(Ok(entry)));
+                    }
+                    if self.pages.ended {
+                        return Poll::Ready(None);
                     }
                     let mut pages = self.pages.clone();
                     self.reading = Reading::Fetching(Box::pin(async move {
@@ -413,6 +435,9 @@ impl Pages {
             self.last_page = (page.entries.len(), bytes_of(&page.entries));
             let mut entries: Vec<_> = page.entries.into_iter().map(Entry::from).collect();
             entries.truncate(usize::try_from(self.left).unwrap_or(usize::MAX));
+            entries
+                .iter_mut()
+                .for_each(|it| it.key.strip(self.base.len()));
             self.left -= entries.len() as u64;
             self.ended = done;
             self.request.cursor = page.next;

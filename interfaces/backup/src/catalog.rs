@@ -70,6 +70,7 @@ impl Run {
             began: manifest.began,
             ended: manifest.name.ended,
             is_full: manifest.is_full,
+            is_held: manifest.is_held,
             changes: manifest.changes,
             written_bytes: manifest.written_bytes,
             total_bytes: weights.fold(0, u64::saturating_add),

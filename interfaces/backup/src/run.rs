@@ -17,6 +17,8 @@ pub struct Run {
     pub ended: Millis,
     /// Whether it has read all keys, and not only their changes.
     pub is_full: bool,
+    /// Whether it has [held transactions back](crate::BackupOptions::holds_transactions).
+    pub is_held: bool,
     /// The number of values and deletions that it has read.
     pub changes: u64,
     /// The length of the segments and chunks that it has written.

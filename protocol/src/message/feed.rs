@@ -44,6 +44,9 @@ pub struct AskFeed {
     pub wait_millis: u32,
     /// Maximum age in milliseconds of each partition's watermark `fresh`.
     pub fresh_millis: Option<u64>,
+    /// Whether keys that a transaction has claimed come without content. From version 4.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub marks_claims: bool,
 }
 
 impl AskFeed {

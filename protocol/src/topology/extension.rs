@@ -1,10 +1,10 @@
 //! `Extension`: what versions after the first add to a topology.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use super::{AutoRemove, ClusterSettings, DefaultLevels, FormerName, Topology};
+use super::{AutoRemove, ClusterSettings, DefaultLevels, FormerName, Hold, Topology};
 use crate::id::{Epoch, KeyspaceId, NodeId};
 use crate::time::Millis;
 use crate::version::Version;
@@ -50,6 +50,12 @@ pub struct Extension {
     /// When each keyspace was created. Older ones have the time of the first change in version 4.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub created: BTreeMap<KeyspaceId, Millis>,
+    /// The keyspaces that hold only [cells](crate::Cell).
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub merging: BTreeSet<KeyspaceId>,
+    /// The hold of transactions, which may have expired.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub hold: Option<Hold>,
 }
 
 /// A whole topology.
@@ -118,6 +124,8 @@ impl Extension {
             auto_remove: AutoRemove::default(),
             settings: ClusterSettings::default(),
             created: BTreeMap::new(),
+            merging: BTreeSet::new(),
+            hold: None,
         }
     }
 
@@ -157,6 +165,12 @@ impl Extension {
         if !self.created.is_empty() {
             self.require(Version::FRONT_ENDS, "the creation time of a keyspace")?;
         }
+        if !self.merging.is_empty() {
+            self.require(Version::MERGING, "a merging keyspace")?;
+        }
+        if self.hold.is_some() {
+            self.require(Version::TRANSACTIONS, "holding transactions")?;
+        }
         let mut needed = self.clients.values();
         needed.try_for_each(|needed| self.require(*needed, "a rule of a keyspace"))
     }
@@ -188,6 +202,7 @@ impl Extension {
         };
         extension.renamed.retain(|id, _| is_listed(id));
         extension.created.retain(|id, _| exists(id));
+        extension.merging.retain(exists);
         extension.levels.retain(|id, _| exists(id));
         extension.keep_deleted.retain(|id, _| exists(id));
         let drained = &mut extension.auto_remove.drained;

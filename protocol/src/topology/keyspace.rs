@@ -113,6 +113,9 @@ pub enum KeyspaceEdit {
     KeepDeleted(u64),
     /// It and all keyspaces with the same assignment no longer name this region. From version 3.
     LeaveRegion(String),
+    /// Begins the [`Hold`](crate::Hold) with this id on these keyspaces, or ends it if there are
+    /// none. From version 4, as an edit of `system`.
+    Hold(crate::OpId, Vec<KeyspaceId>),
 }
 
 /// The error for a name that no keyspace can have.

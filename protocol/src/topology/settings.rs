@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::{Keyspace, RegionSettings, Setting};
+use super::{Keyspace, RegionSettings, Serial, Setting};
+use crate::cell::Cell;
 use crate::consistency::Consistency;
 
 /// The settings that one atomic change gives a keyspace. All others keep their values.
@@ -27,6 +28,9 @@ pub struct ExtendedSettings {
     pub levels: DefaultLevels,
     /// Minimum lifetime of tombstones. 0 restores the grace period.
     pub keep_deleted_millis: Option<u64>,
+    /// See [`KeyspaceSettings::merging`].
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_merging: bool,
 }
 
 /// The region-aware default levels of a keyspace. They override the levels in [`Keyspace`].
@@ -84,6 +88,32 @@ impl KeyspaceSettings {
                 Some(u64::try_from(time.as_millis()).unwrap_or(u64::MAX));
         }
         self
+    }
+
+    /// Makes a new keyspace hold maps and sets instead of plain keys, permanently. This implies
+    /// [`Serial::Off`], a partition per name, and `local-quorum` unless you set other levels.
+    #[must_use]
+    pub fn merging(mut self) -> Self {
+        self.extended.is_merging = true;
+        self
+    }
+
+    /// Adds the settings that these imply for a new keyspace.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_implied(mut self) -> Self {
+        if !self.extended.is_merging {
+            return self;
+        }
+        self.extended.regions.serial.get_or_insert(Serial::Off);
+        self.basic
+            .insert(0, Setting::PartitionBy(Cell::partition_by()));
+        let unless = |is_set: fn(&Setting) -> bool| {
+            (!self.basic.iter().any(is_set)).then_some(Consistency::LocalQuorum)
+        };
+        let read = unless(|it| matches!(it, Setting::ReadLevel(_)));
+        let write = unless(|it| matches!(it, Setting::WriteLevel(_)));
+        self.read_level(read).write_level(write)
     }
 
     /// Whether the keyspace's admin may make this change. Otherwise it needs a cluster admin.

@@ -45,6 +45,7 @@ fn catchers(canary: Canary) -> &'static [Invariant] {
         Canary::ReadIgnoresClaim | Canary::CommitIgnoresAbort | Canary::RecoveryDropsWrites => {
             &[Invariant::Serializable]
         }
+        Canary::DeleteCrossesNames => &[Invariant::FieldsMerge],
         Canary::ChunksStayRotten => &[Invariant::AllIsWell],
         Canary::ClockStepIsAdopted => &[Invariant::TimeHolds],
         Canary::RemovalTrustsOneView => &[Invariant::RemovalsAreJustified],
@@ -87,6 +88,7 @@ pub(super) fn only(canary: Canary) -> Option<&'static [Part]> {
             Part::Partitions,
             Part::Pauses,
         ],
+        Canary::DeleteCrossesNames => &[Part::Plain, Part::Merging, Part::Partitions],
         Canary::NothingIsShed => &[Part::Plain, Part::Overload],
         Canary::HungDiskIsHealthy | Canary::SickNodeVouches => &[Part::Plain, Part::SickNode],
         _ => return None,

@@ -62,6 +62,8 @@ pub(super) enum Invariant {
     OldHomeStaysOut,
     /// Transactions and serial operations on their keys are strictly serializable.
     Serializable,
+    /// A field changes only by a put or removal of that field.
+    FieldsMerge,
 }
 
 impl Invariant {
@@ -95,6 +97,7 @@ impl Invariant {
             Self::SicknessCounts => "a sick node misleads or obstructs the operator",
             Self::OverloadEnds => "requests still fail after an overload",
             Self::Serializable => "transactions have no serial order",
+            Self::FieldsMerge => "a field is lost or returns without a write of its own (M1)",
             Self::OldHomeStaysOut => "an old home's write returns, or is not exported",
             Self::DeadNodesGo => "a dead node is not removed",
         }

@@ -114,6 +114,8 @@ parts! {
     Failover = "failover",
     /// Transfers and other transactions, beside serial operations on their keys.
     Transactions = "transactions",
+    /// One more keyspace is merging, and each group of its keys is a map.
+    Merging = "merging",
 }
 
 /// A set of parts.

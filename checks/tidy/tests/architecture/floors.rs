@@ -80,7 +80,7 @@ const FLOORS: &[(&str, &[&str])] = &[
     (
         "client/src",
         &[
-            "admin deprecated load lock",
+            "admin collections deprecated load lock",
             "changes client request scan",
             "chunks",
             "connecting",

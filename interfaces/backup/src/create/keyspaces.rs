@@ -201,12 +201,7 @@ impl Reading<'_> {
         let saved = Saved {
             id: keyspace.id,
             name: keyspace.name.clone(),
-            settings: Settings::of(
-                self.topology,
-                keyspace,
-                client.default_levels(keyspace.id),
-                kept,
-            ),
+            settings: Settings::of(self.topology, keyspace, client, kept),
             origin: before
                 .filter(|_| !base.is_full)
                 .map_or(self.id, |it| it.origin),
@@ -230,6 +225,7 @@ impl Reading<'_> {
                 .stall
                 .map_or(RETRY_TIMEOUT, |it| it + 4 * client.distance()),
             limit_bytes: None,
+            is_held: backup.held.is_some(),
             has_layers: !saved.layers.is_empty(),
         };
         (pass, saved)

@@ -8,6 +8,7 @@
 mod base;
 mod checks;
 mod chunks;
+mod hold;
 mod keyspaces;
 mod merges;
 mod pass;
@@ -49,6 +50,9 @@ pub struct BackupOptions {
     pub is_full: bool,
     /// Whether the files on which runs build are read, so that corrupt ones are replaced.
     pub verifies: bool,
+    /// Whether [`Backup::once`] ends with a short run during which no transaction commits. That run
+    /// has each transaction whole or not at all. This needs a cluster admin.
+    pub holds_transactions: bool,
     /// Maximum number of bytes that are read from the cluster in a second. 0 means no limit.
     pub bytes_per_second: u64,
     /// The time from the beginning of a run to that of the [next](Backup::next) one.
@@ -67,6 +71,7 @@ impl Default for BackupOptions {
             keyspaces: Vec::new(),
             is_full: false,
             verifies: true,
+            holds_transactions: false,
             bytes_per_second: 64 << 20,
             // A run takes 1 to 4 s, so the newest one began less than 15 s ago.
             period: Duration::from_secs(8),
@@ -99,6 +104,7 @@ pub struct Backup {
     /// The highest id of a run that this or one of its retries has generated or seen.
     last_id: Arc<Mutex<Stamp>>,
     follows: bool,
+    held: Option<hold::Held>,
     retries: Retries,
     /// The only keyspace, if this is a retry.
     only: Option<KeyspaceId>,
@@ -142,6 +148,7 @@ impl Backup {
             kept: Default::default(),
             last_id: Arc::default(),
             follows: false,
+            held: None,
             retries: Retries::default(),
             only: None,
             defers: true,
@@ -171,6 +178,12 @@ impl Backup {
             let last = Box::pin(self.run_and_merge()).await;
             let earlier = ended.iter().chain(&self.retries.runs);
             ended = last.map(|last| earlier.fold(last, with_counts_of));
+        }
+        if self.options.holds_transactions
+            && self.failure.is_none()
+            && let Ok(first) = ended
+        {
+            ended = Box::pin(self.run_held(first)).await;
         }
         self.give_up().await;
         self.retries.give_up().await;

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use dunlin_client::boxed;
 use dunlin_client::{ChangeToken, Changed, Client, Content, Key, KeyspaceId, Status};
-use dunlin_protocol::{PartitionId, PartitionSet};
+use dunlin_protocol::{Canary, PartitionId, PartitionSet};
 use futures_util::{StreamExt, TryStreamExt, stream};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
@@ -45,6 +45,8 @@ pub(super) struct Pass {
     pub(super) limit_bytes: Option<u64>,
     /// Whether the keyspace has earlier layers, which a reset must hide.
     pub(super) has_layers: bool,
+    /// Whether transactions are held back. A scan would not wait for those in flight.
+    pub(super) is_held: bool,
 }
 
 /// The outcome of a pass.
@@ -213,6 +215,9 @@ impl Pass {
         let mut open = BTreeSet::from_iter(partitions.clone());
         let changes = self.client.changes().partitions(partitions).since(since);
         let mut changes = changes.fresh_since(self.started).timeout(self.timeout);
+        if !Canary::BackupIgnoresClaim.is_planted() {
+            changes = changes.mark_claims();
+        }
         if self.limit_bytes.is_some() {
             changes = changes.page_bytes(SHORT_PAGE_BYTES);
         }
@@ -227,7 +232,9 @@ impl Pass {
             let page = match page {
                 Ok(Some(page)) => page,
                 Ok(None) => break,
-                Err(error) if Box::pin(self.is_due_to_full_disks(&error)).await => {
+                Err(error)
+                    if !self.is_held && Box::pin(self.is_due_to_full_disks(&error)).await =>
+                {
                     return Box::pin(self.scan(lane, open, sender)).await;
                 }
                 Err(error) => return Err(error.into()),
@@ -307,6 +314,8 @@ impl Pass {
     async fn record_of(&self, changed: Changed) -> Result<Record, Error> {
         let (key, expires_at) = (changed.key, changed.expires_at);
         let value = match changed.content {
+            // X10: every run waits for the release, since a held run builds on earlier ones.
+            _ if changed.is_claimed => Box::pin(self.copy_present(&key)).await?,
             None | Some(Content::Tombstone) => None,
             Some(Content::Value(bytes, attributes)) => Some(Value {
                 expires_at,

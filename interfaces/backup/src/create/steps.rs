@@ -82,6 +82,10 @@ impl Backup {
         let ids = Vec::from_iter(keyspaces.iter().map(|it| it.id));
         let scope = part_of.map_or(asked, |choice| RunName::scope_of_part(choice, &ids));
         let scope = scope_in(&self.store, scope);
+        let is_held = self
+            .held
+            .as_ref()
+            .is_some_and(|it| it.covers(&keyspaces, self.client.draw_op_id().wall()));
         let cluster = survey.topology.cluster;
         Manifest {
             name: RunName {
@@ -99,6 +103,7 @@ impl Backup {
             tokens: survey.tokens.clone(),
             skipped,
             part_of,
+            is_held,
         }
     }
 

@@ -29,6 +29,9 @@ pub(crate) struct Manifest {
     /// How the keyspaces were chosen, if the scope is a [tag of their ids](RunName::scope_of_part).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) part_of: Option<Choice>,
+    /// Whether transactions were held back while it read.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) is_held: bool,
 }
 
 /// How the keyspaces of a run were chosen.

@@ -16,6 +16,9 @@ pub(crate) struct Settings {
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) survives_region: bool,
     pub(crate) partition_by: Option<KeyPrefix>,
+    /// Older releases ignore this, and restore the cells as plain keys.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) is_merging: bool,
     pub(crate) read_level: Level,
     pub(crate) write_level: Level,
     /// Older releases ignore these, and restore the two levels above.
@@ -33,7 +36,7 @@ impl Settings {
     pub(crate) fn of(
         topology: &Topology,
         keyspace: &Keyspace,
-        levels: DefaultLevels,
+        client: &dunlin_client::Client,
         keep_deleted_millis: u64,
     ) -> Self {
         let assignment = &topology.assignments[usize::from(keyspace.assignment)];
@@ -45,7 +48,8 @@ impl Settings {
             partition_by: keyspace.partition_by,
             read_level: keyspace.read_level,
             write_level: keyspace.write_level,
-            levels,
+            levels: client.default_levels(keyspace.id),
+            is_merging: client.is_merging(keyspace.id),
             ttl_millis: keyspace.ttl_millis,
             keep_deleted_millis,
             max_value_len: keyspace.max_value_len,

@@ -120,7 +120,7 @@ pub(super) fn fit(
     }
     let keep_deleted = Duration::from_millis(saved.keep_deleted_millis);
     let mut first = KeyspaceSettings::new(&first).regions(settings);
-    first.extended.levels = levels;
+    (first.extended.levels, first.extended.is_merging) = (levels, saved.is_merging);
     let fitted = Fitted {
         first,
         last: KeyspaceSettings::new(&[
@@ -151,6 +151,7 @@ impl Fitted {
             .into_iter()
             .enumerate()
             .filter_map(named)
+            .chain(self.result.is_merging.then(|| "--merging".to_owned()))
             .collect()
     }
 }
@@ -164,6 +165,7 @@ fn options(settings: &Settings) -> [(&'static str, String); 12] {
     };
     let prefix = settings
         .partition_by
+        .filter(|_| !settings.is_merging)
         .map(|it| format!("{:?} --partition-depth {}", it.delimiter(), it.depth()));
     let read = settings.levels.read.unwrap_or(settings.read_level.into());
     let write = settings.levels.write.unwrap_or(settings.write_level.into());
@@ -211,6 +213,7 @@ mod tests {
     fn replicas_home_and_levels_follow_the_nodes() {
         let mut saved = Settings {
             survives_region: false,
+            is_merging: false,
             replicas: 5,
             regions: [("eu".to_owned(), 3), ("us".to_owned(), 2)].into(),
             serial: Serial::Home("eu".to_owned()),

@@ -205,6 +205,14 @@ utc(ended)
                 "`{leftover}` will be dropped: it is left over from an unfinished restore of `{name}`"
             ));
         }
+        if source.saved.settings.is_merging
+            && (is_in_place || self.client.cluster_version() < dunlin_protocol::Version::MERGING)
+        {
+            return Err(Error::Invalid(format!(
+                "`{}` is a merging keyspace: restore it under another name than `default`, in a cluster that has finished its upgrade",
+                source.saved.name
+            )));
+        }
         let mut nodes = BTreeMap::new();
         let regions = std::collections::BTreeSet::from_iter(topology.active().map(|it| &it.region));
         let uses_witness = source.saved.settings.survives_region && regions.len() > 2;
@@ -221,12 +229,7 @@ utc(ended)
         if let Some(keyspace) = topology.keyspace_named(&name).filter(|_| is_in_place) {
             let (_, kept) = retry(|| self.client.kept()).await?;
             let kept = kept.get(&keyspace.id).copied().unwrap_or(0);
-            present = Some(Settings::of(
-                topology,
-                keyspace,
-                self.client.default_levels(keyspace.id),
-                kept,
-            ));
+            present = Some(Settings::of(topology, keyspace, &self.client, kept));
         }
         Ok(Ok(Planned {
             name,

@@ -34,6 +34,10 @@ pub(super) struct RawCreate {
     /// Make a full backup, which depends on no file of an earlier run
     #[arg(long)]
     full: bool,
+    /// End with a short run during which transactions wait, so that its restore shows each of them
+    /// whole or not at all. Needs a cluster admin
+    #[arg(long, conflicts_with = "follow")]
+    hold_transactions: bool,
     /// Do not read the files of earlier runs. This saves time and traffic, but the run may then
     /// depend on a corrupt file
     #[arg(long)]
@@ -53,6 +57,7 @@ impl RawCreate {
     pub(super) fn check(self, keyspaces: Vec<String>) -> Result<(RawTarget, Task), Failure> {
         let mut options = BackupOptions::default();
         (options.keyspaces, options.is_full) = (keyspaces, self.full);
+        options.holds_transactions = self.hold_transactions;
         options.verifies = !self.no_verify;
         options.bytes_per_second = self.rate.unwrap_or(options.bytes_per_second);
         if let Some(every) = &self.every {
@@ -159,6 +164,7 @@ pub(super) fn to_json(run: &Run) -> Map<String, Value> {
         ("began_at_millis", json!(run.began.0)),
         ("ended_at_millis", json!(run.ended.0)),
         ("full", json!(run.is_full)),
+        ("held", json!(run.is_held)),
         ("changes", json!(run.changes)),
         ("written_bytes", json!(run.written_bytes)),
         ("total_bytes", json!(run.total_bytes)),

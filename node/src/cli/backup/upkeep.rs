@@ -143,7 +143,14 @@ pub(super) async fn list(place: &Place, most: usize, output: &mut Output) -> Res
             run.id.to_string(),
             utc(run.ended),
             format!("{:.1} s", run.ended.since(run.began).as_secs_f64()),
-            if run.is_full { "full" } else { "changes" }.to_owned(),
+            if run.is_held {
+                "held"
+            } else if run.is_full {
+                "full"
+            } else {
+                "changes"
+            }
+            .to_owned(),
             run.changes.to_string(),
             human_bytes(run.written_bytes),
             human_bytes(run.total_bytes),

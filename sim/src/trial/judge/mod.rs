@@ -44,6 +44,7 @@ impl Findings {
             case.check_success(&mut findings);
             case.check_refusals(&mut findings);
             case.check_promises(&mut findings);
+            case.check_merge(&mut findings);
             case.check_quorums(&mut findings);
             case.check_grants(&mut findings);
             case.check_history(&mut findings);

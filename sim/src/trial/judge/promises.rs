@@ -67,6 +67,32 @@ impl Case<'_> {
         }
     }
 
+    /// Checks that each merged state of a field comes from a write of that field. Since no
+    /// acknowledged write may be newer, only a later removal ends an add, and vice versa.
+    pub(super) fn check_merge(self, findings: &mut Findings) {
+        let states = self.key.calms.iter().chain(&self.key.collections);
+        for (at, head) in
+            states.filter(|it| self.key.subject.cell().is_some() && !it.1.version.is_zero())
+        {
+            let explains = |it: &OpRecord| {
+                let id = it.written().unwrap_or(it.op_id);
+                let is_removal = it.mutation() == Some(&Mutation::Delete);
+                // A chosen id keeps only its time. A node's own id is unknown after a timeout.
+                it.may_have_written()
+                    && it.invoked < *at
+                    && (id.hlc() == head.version.hlc() || id.is_zero())
+                    && (is_removal == head.tombstone || self.expiry(it).earliest <= at.0)
+            };
+            if !self.key.ops.iter().any(explains) {
+                findings.add(
+                    Invariant::FieldsMerge,
+                    self,
+                    format!("at {:.3} s it is {head:?}", seconds(*at)),
+                );
+            }
+        }
+    }
+
     /// Checks that no write is newer than what was shown at a time, if a promise obliges to it.
     fn check_shown(
         self,

@@ -52,7 +52,7 @@ impl Operator {
             let name = format!("space-{space}");
             let create = async || {
                 // The others get their default levels when they are first altered.
-                let settings = if space % 2 == 0 {
+                let settings = if space % 2 == 0 || rule.is_merging {
                     with_defaults(rule, space, &journal, &client)
                 } else {
                     rule.to_settings()

@@ -49,7 +49,7 @@ impl Operator {
         let client: &Client = self.flooder.as_ref().expect("the plan has an overload");
         let (client, topology) = (client.in_keyspace(&journal.name_of(0)), journal.topology());
         let partition = |key: &String| topology.partition_of(id, key.as_bytes());
-        let keys = (0..).map(|it| format!("{it:-<KEY_LEN$}"));
+        let keys = (0..).map(|it| format!("{:-<KEY_LEN$}", format!("{it}/map/")));
         let first = keys.clone().next().map(|it| partition(&it));
         let keys = Vec::from_iter(keys.filter(|it| Some(partition(it)) == first).take(16));
         let (mut keys, mut reads) = (keys.iter().cycle(), JoinSet::new());

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
 
-use dunlin_protocol::{Tick, Version};
+use dunlin_protocol::{KeyspaceSettings, Tick, Version};
 
 use super::Operator;
 use crate::faults::Fault;
@@ -23,6 +23,9 @@ impl Operator {
         let (journal, world) = (&self.journal, self.world());
         journal.facts.borrow_mut().upgraded_at = Tick::NEVER;
         tokio::task::spawn_local(self.clone().watch_versions());
+        if journal.plan.parts.has(Part::Merging) {
+            tokio::task::spawn_local(self.clone().await_merging());
+        }
         let first = 1 + random.index(journal.plan.layout.founders);
         let mut steps = vec![(first, Version::NEWEST), (first, journal.plan.version)];
         steps.extend((1..=world.machines.len()).map(|node| (node, Version::NEWEST)));
@@ -50,6 +53,31 @@ impl Operator {
             .expect("there are more steps than two")
             .await
             .expect("a panic ends the run");
+    }
+
+    /// Tries to create a merging keyspace, which no node with an older binary may have to serve.
+    async fn await_merging(self: Rc<Self>) {
+        let (journal, settings) = (&self.journal, KeyspaceSettings::default().merging());
+        while journal.now() < journal.healed_at() {
+            let began = journal.now();
+            if self
+                .client
+                .create_keyspace_with("carts", &settings)
+                .await
+                .is_ok()
+            {
+                let is_old = |it: &dunlin_protocol::Member| {
+                    self.world().machine(it.id.0 as usize).program() < Version::MERGING
+                };
+                if journal.topology().staying().any(is_old)
+                    && !journal.facts.borrow().has_upheaval(&(began..journal.now()))
+                {
+                    journal.fail("a merging keyspace is created before the upgrade".to_owned());
+                }
+                return journal.act(Part::Merging);
+            }
+            journal.pause(10 * LOOK).await;
+        }
     }
 
     /// Finishes the upgrade. That is repeated if a rollback or a recovery may have undone it.

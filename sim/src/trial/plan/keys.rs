@@ -7,7 +7,7 @@ use std::fmt;
 use std::ops::Range;
 
 use bytes::Bytes;
-use dunlin_protocol::Key;
+use dunlin_protocol::{Cell, Key};
 
 use super::Plan;
 use crate::random::Random;
@@ -54,6 +54,13 @@ pub(in crate::trial) struct Subject {
     pub(in crate::trial) usage: Usage,
 }
 
+impl Subject {
+    /// Returns the field that it is, if its keyspace is merging.
+    pub(in crate::trial) fn cell(&self) -> Option<Cell<'_>> {
+        Cell::parse(self.name.as_bytes())
+    }
+}
+
 impl Plan {
     /// Adds the hot keys of a round, and returns their numbers.
     pub(super) fn add_hot_keys(&mut self, random: &mut Random) -> Range<usize> {
@@ -98,8 +105,13 @@ impl Plan {
 
     fn add(&mut self, usages: &[Usage], random: &mut Random) {
         let space = random.index(self.spaces.len());
+        let delimiter = if self.spaces[space].is_merging {
+            "/map/"
+        } else {
+            "-"
+        };
         let (prefix, is_off) = (
-            format!("{PREFIX}{}-", self.keys.len()),
+            format!("{PREFIX}{}{delimiter}", self.keys.len()),
             self.spaces[space].is_off(),
         );
         for usage in usages {

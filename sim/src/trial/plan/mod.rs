@@ -134,6 +134,15 @@ impl Plan {
         for _ in 0..random.weighted(&[(22, 1), (7, 2), (1, 9)]) {
             plan.add_space(random);
         }
+        if parts.has(Part::Merging) && parts.has(Part::Plain) && plan.version >= Version::MERGING {
+            let rule = Rule {
+                is_merging: true,
+                ..Rule::new(&plan.layout.regions, Some(Serial::Off), random)
+            };
+            // Backups restore the first keyspace.
+            plan.spaces
+                .insert(usize::from(plan.uses_default || random.chance(0.5)), rule);
+        }
         for _ in 0..random.weighted(&[(19, if is_long { 20 } else { 8 }), (1, 80)]) {
             plan.add_group(random);
         }

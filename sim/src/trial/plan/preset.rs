@@ -64,7 +64,7 @@ impl Preset {
                 0.65
             }
             Part::Batches | Part::Resends => 0.5,
-            Part::Sessions if has_regions => 0.65,
+            Part::Sessions | Part::Merging if has_regions => 0.65,
             Part::Regions | Part::Failover => 0.15 + density,
             Part::Absence if self.days.is_some() => 0.6,
             // These cost much time, or take promises away.

@@ -13,6 +13,7 @@ pub(in crate::trial) struct Rule {
     /// A plain number of replicas, unless `regional` names the regions.
     pub(in crate::trial) settings: Vec<Setting>,
     pub(in crate::trial) regional: RegionSettings,
+    pub(in crate::trial) is_merging: bool,
 }
 
 impl Rule {
@@ -38,6 +39,7 @@ impl Rule {
             let replicas = random.weighted(&[(4, nodes.min(3)), (2, nodes), (2, any)]);
             return Self {
                 settings: vec![Setting::Replicas(replicas)],
+                is_merging: false,
                 regional,
             };
         }
@@ -49,12 +51,18 @@ impl Rule {
         }
         Self {
             settings: Vec::new(),
+            is_merging: false,
             regional,
         }
     }
 
     pub(in crate::trial) fn to_settings(&self) -> KeyspaceSettings {
-        KeyspaceSettings::new(&self.settings).regions(self.regional.clone())
+        let settings = KeyspaceSettings::new(&self.settings).regions(self.regional.clone());
+        if self.is_merging {
+            settings.merging()
+        } else {
+            settings
+        }
     }
 
     /// Returns the number of replicas, unless the rule names regions.
@@ -80,6 +88,9 @@ impl fmt::Display for Rule {
         }
         if self.regional.survives_region {
             f.write_str(" --survive region")?;
+        }
+        if self.is_merging {
+            return f.write_str(" --merging");
         }
         let mut serial = self.regional.serial.iter();
         serial.try_for_each(|serial| write!(f, " --serial {serial}"))

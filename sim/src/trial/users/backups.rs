@@ -13,13 +13,15 @@ use dunlin_backup::{
     encrypt,
 };
 use dunlin_client::{Client, Key, Level};
-use dunlin_protocol::{KeyspaceId, Status, Tick};
+use dunlin_protocol::{KeyspaceId, Status, Tick, Version};
 use object_store::memory::InMemory;
 
+use super::transactions::TWINS;
 use crate::checker::history::Value;
 use crate::random::Random;
+use crate::trial::invariant::Invariant;
 use crate::trial::journal::Journal;
-use crate::trial::journal::facts::View;
+use crate::trial::journal::facts::{Facts, View};
 use crate::trial::journal::value::verified;
 use crate::trial::part::Part;
 use crate::trial::plan::keys::PREFIX;
@@ -65,8 +67,10 @@ impl Backups {
             } else {
                 Duration::from_secs(30)
             };
-            if let Ok(Some(run)) = tokio::time::timeout(limit, self.save()).await {
+            if let Ok(Some(run)) = tokio::time::timeout(limit, self.save(random.chance(0.4))).await
+            {
                 match random.below(8) {
+                    _ if run.0.is_held => drop(self.kept.replace(Some(run))),
                     0 => self.check(run, false).await,
                     1..=3 => drop(self.kept.replace(Some(run))),
                     _ => {}
@@ -78,7 +82,7 @@ impl Backups {
 
     /// Restores a run from the time of the faults, and one of the healthy cluster.
     pub(in crate::trial) async fn audit(&self) {
-        if let Some(run) = self.save().await {
+        if let Some(run) = self.save(false).await {
             self.check(run, true).await;
         }
         for run in [self.kept.take(), self.partial.take()]
@@ -124,11 +128,14 @@ impl Backups {
             .ok()
     }
 
-    async fn save(&self) -> Option<(Run, Range<Tick>)> {
+    async fn save(&self, may_hold: bool) -> Option<(Run, Range<Tick>)> {
         let save = async || {
             let mut options = BackupOptions::default();
             options.checkpoint_period = Duration::from_millis(250);
             (options.segment_bytes, options.merged_layers) = (1 << 10, 3);
+            options.holds_transactions = may_hold
+                && self.journal.plan.parts.has(Part::Transactions)
+                && self.client.cluster_version() >= Version::TRANSACTIONS;
             let began = self.journal.now();
             let backup = Backup::new(&self.client, &self.store, options);
             let progress = backup.progress();
@@ -208,6 +215,15 @@ impl Backups {
         let Some(values) = self.persist("restore", restore).await else {
             return;
         };
+        let twins = TWINS.map(|it| values.get(&Key::new(it).expect("a short name")));
+        let has_loss =
+            |it: &Facts| !it.upheavals.is_empty() || it.is_unsynced(&(began..journal.now()));
+        if run.is_held && twins[0] != twins[1] && !has_loss(&journal.facts.borrow()) {
+            journal.fail(
+                Invariant::ReadersFollow
+                    .broken(format!("half a transaction, {twins:?}, is in {run:?}")),
+            );
+        }
         for key in journal.keys_in(0, PREFIX.as_bytes()) {
             let (value, restored) = (
                 values.get(&journal.plan.keys[key].name).copied(),
@@ -257,6 +273,7 @@ impl Backups {
             if ["redis-", "bank-"]
                 .iter()
                 .any(|it| entry.key.as_bytes().starts_with(it.as_bytes()))
+                && !TWINS.map(str::as_bytes).contains(&entry.key.as_bytes())
             {
                 continue;
             }

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use dunlin_client::{Client, Consistency, Error, Found, Write, Written};
+use dunlin_client::{Cell, Client, Consistency, Error, Found, Write, Written};
 use dunlin_protocol::{Action, Content, Edit, Expiry, Key, Mutation, OpId, Outcome, Status};
 
 use crate::trial::journal::op_record::Intent;
@@ -91,12 +91,21 @@ pub(super) fn read_ended(found: Result<Option<Found>, Error>) -> Ended {
 /// Returns the write that makes a change.
 fn write_of(client: &Client, key: Bytes, mutation: &Mutation) -> Write {
     let millis = Duration::from_millis;
+    let field = Cell::parse(&key).map(|it| (client.map(it.name()), it.field.to_vec()));
     let (edit, expiry) = match mutation {
         Mutation::Put {
             value, ttl_millis, ..
-        } => return client.put(key, value.clone()).ttl(millis(*ttl_millis)),
+        } => {
+            let put = match field {
+                Some((map, field)) => map.put(field, value.clone()),
+                None => client.put(key, value.clone()),
+            };
+            return put.ttl(millis(*ttl_millis));
+        }
         Mutation::PutChunked { .. } => unreachable!("the workload has whole values"),
-        Mutation::Delete => return client.delete(key),
+        Mutation::Delete => {
+            return field.map_or_else(|| client.delete(key), |(map, field)| map.remove(field));
+        }
         Mutation::Edit { edit, expiry } => (edit, *expiry),
     };
     let write = match (edit, expiry) {

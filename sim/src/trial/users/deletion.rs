@@ -27,7 +27,10 @@ impl User {
         let subject = &journal.plan.keys[delete.key];
         let keys = journal.keys_in(subject.space, &subject.prefix);
         let client = self.client.in_keyspace(&journal.name_of(subject.space));
-        let deletion = client.delete_prefix(subject.prefix.clone());
+        let deletion = match subject.cell() {
+            Some(cell) => client.map(cell.name()).delete(),
+            None => client.delete_prefix(subject.prefix.clone()),
+        };
         let deletion = deletion.consistency(level_of(&client, &delete));
         let was_outdated = keys.iter().any(|key| self.is_outdated(*key, delete.level));
         let (mut listed, invoked) = (Listed::default(), journal.stamp());

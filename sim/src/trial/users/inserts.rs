@@ -43,7 +43,7 @@ pub(in crate::trial) async fn insert(journal: Rc<Journal>, client: Client, count
     let subject = &journal.plan.keys[key];
     let partition = partition_of(subject.name.as_bytes());
     let mut names = (journal.inserted.get()..).filter_map(|number| {
-        let mut names = (0..).map(|it: u32| format!("{}-{it}", stem(number)));
+        let mut names = (0..).map(|it: u32| format!("{}-{it}/map/x", stem(number)));
         names.find(|it| partition_of(it.as_bytes()) == partition)
     });
     loop {

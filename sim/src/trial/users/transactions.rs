@@ -13,6 +13,8 @@ use crate::trial::invariant::Invariant;
 use crate::trial::journal::Journal;
 use crate::trial::part::Part;
 
+/// These only change together, so a held backup has equal values.
+pub(super) const TWINS: [&str; 2] = ["bank-twin-a", "bank-twin-b"];
 const ACCOUNTS: usize = 3;
 /// A group is retired after this many requests, which keeps its search short.
 const REQUESTS_PER_GROUP: usize = 30;
@@ -107,7 +109,22 @@ impl Bank {
     pub(in crate::trial) async fn work(self: Rc<Self>, random: Random) {
         self.groups.replace(vec![History::new()]);
         let teller = |number| Box::pin(self.serve(random.fork("teller", number)));
-        tokio::join!(teller(0), teller(1), teller(2));
+        tokio::join!(
+            teller(0),
+            teller(1),
+            teller(2),
+            Box::pin(self.raise_twins(random.fork("twins", 0)))
+        );
+    }
+
+    async fn raise_twins(&self, mut random: Random) {
+        while self.journal.is_busy.get() && self.journal.plan.parts.has(Part::Backups) {
+            let client = self.clients[0].in_keyspace(&self.journal.name_of(self.space));
+            _ = client
+                .transact(TWINS.map(|it| client.increment(it, 1)))
+                .await;
+            self.journal.pause(random.millis(0, 200)).await;
+        }
     }
 
     /// Reads all accounts of the round in the healthy cluster, and judges their histories.

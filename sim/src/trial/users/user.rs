@@ -128,7 +128,7 @@ impl User {
             let client = self.client_of(0);
             let put = |number: usize| {
                 client
-                    .put(format!("crowd-{number}"), "0")
+                    .put(format!("crowd-{number}/map/x"), "0")
                     .consistency(Level::One)
                     .timeout(RETRY)
             };
@@ -492,6 +492,10 @@ impl User {
             (Part::Serial, is_written && op.is_serial()),
             (Part::LargeValues, is_written && len > CHUNK_LEN as usize),
             (Part::Ttls, is_written && op.ttl().is_some()),
+            (
+                Part::Merging,
+                is_written && journal.plan.keys[key].cell().is_some(),
+            ),
             (Part::Scans, op.session.is_none()),
             (Part::Sessions, op.intent.level == Consistency::Session),
         ];

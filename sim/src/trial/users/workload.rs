@@ -137,10 +137,11 @@ impl Workload {
 
     /// Returns a value that was never written before. Their numbers are so far apart that no
     /// increment turns one into another.
-    fn value(&mut self) -> Bytes {
+    fn value(&mut self, key: usize) -> Bytes {
         self.written += 1;
         let number = (self.written * 100 + self.user as u64) * 1_000_000;
-        let len = match self.has(Part::LargeValues) {
+        let len = match self.has(Part::LargeValues) && self.journal.plan.keys[key].cell().is_none()
+        {
             true if self.journal.plan.has_megabytes => {
                 self.random
                     .weighted(&[(54, 0), (3, 20 << 10), (2, 200 << 10), (1, 1 << 20)])
@@ -181,7 +182,8 @@ impl Workload {
                 prefix: subject.prefix.clone(),
             };
         }
-        if self.has(Part::Scans) && is_group && self.random.chance(0.05) {
+        let is_field = self.journal.plan.keys[key].cell().is_some();
+        if (self.has(Part::Scans) || is_field) && is_group && self.random.chance(0.05) {
             // The level has to suit all keys of the group.
             let key = keys
                 .clone()
@@ -435,7 +437,7 @@ impl Workload {
         };
         let value = match self.usage(key) {
             Usage::Edited => self.small_value(),
-            _ => self.value(),
+            _ => self.value(key),
         };
         Mutation::Put {
             value,

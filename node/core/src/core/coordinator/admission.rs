@@ -12,7 +12,7 @@ use dunlin_protocol::{Consistency, Version};
 
 use super::quotas::least_value_len;
 use super::selection::serial_is_off;
-use super::{Context, Coordinator, Request, Requester};
+use super::{Context, Coordinator, Request, Requester, cells, transactions};
 use crate::core::shares::Claim;
 use crate::core::shedding::Shedding;
 
@@ -38,6 +38,9 @@ impl Coordinator {
         let operation = &request.operation;
         // What the nodes need themselves has no quota. Only valid requests count.
         if matches!(requester, Requester::Client(_)) {
+            if cells::is_merging(keyspace.id, cx) {
+                cells::check_operation(keyspace, operation)?;
+            }
             self.take_operation(operation, cx)
                 .inspect_err(|it| self.note_refusal(*requester, operation, it, cx))?;
         }
@@ -109,7 +112,7 @@ impl Coordinator {
         cx: &mut Context<'_>,
     ) -> Result<Duration, Outcome> {
         check_name(operation, cx.placement)?;
-        if !super::transactions::frees_keys(operation) {
+        if !transactions::frees_keys(operation) {
             self.check_capacity(operation)?;
         }
         self.observe(operation.seen, cx)?;
@@ -331,7 +334,7 @@ pub(crate) fn check_name(operation: &Operation, placement: &Placement) -> Result
     if renamed.is_some_and(|epoch| (1..epoch.0).contains(&operation.epoch.0)) && !is_download {
         Err(Outcome::because(Status::UnknownKeyspace, "it was renamed"))
     } else {
-        Ok(())
+        transactions::check_claim(operation, placement)
     }
 }
 

@@ -9,6 +9,7 @@
 
 mod admission;
 mod batch;
+mod cells;
 mod decoding;
 mod drive;
 mod flight;

@@ -290,8 +290,13 @@ fn unsafe_write(keyspace: KeyspaceId, cx: &Context<'_>) -> Outcome {
 /// The refusal of a serial operation in a keyspace that has none.
 pub(super) fn serial_is_off(keyspace: KeyspaceId, cx: &Context<'_>) -> Outcome {
     let (name, _) = names(keyspace, cx);
+    let option = if super::cells::is_merging(keyspace, cx) {
+        "`--merging`, which implies "
+    } else {
+        ""
+    };
     let message = format!(
-        "`{name}` was created with `--serial off`, so it has no level serial, conditions, increments, appends, changes of expiry or outcome queries. These need a keyspace with `--serial global` or `--serial REGION`"
+        "`{name}` was created with {option}`--serial off`, so it has no level serial, conditions, increments, appends, changes of expiry or outcome queries. These need a keyspace with `--serial global` or `--serial REGION`"
     );
     Outcome::because(Status::InvalidLevel, message)
 }

@@ -3,11 +3,12 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
+use dunlin_membership::Placement;
 use dunlin_paxos::{Transaction, TransactionEffect as Effect};
 use dunlin_protocol::transaction::{self, Item, Step};
 use dunlin_protocol::{
-    Action, Key, KeyspaceId, Level, Millis, Mutation, OpId, Operation, Outcome, RequestOptions,
-    Size, Stamp, Status, Tick, Version,
+    Action, Hold, Key, KeyspaceId, Level, Millis, Mutation, OpId, Operation, Outcome,
+    RequestOptions, Size, Stamp, Status, Tick, Version,
 };
 
 use super::admission::{check_name, keyspace_of};
@@ -19,6 +20,9 @@ use super::{Context, Coordinator, Owner, RequestId, Requester, Route};
 /// replicas of its decision do the rest.
 const LINGER: Duration = Duration::from_secs(5);
 const FIRST_BACKOFF: Duration = Duration::from_millis(20);
+/// How often a transaction looks whether a hold has ended.
+const WHILE_HELD: Duration = Duration::from_millis(50);
+const HELD: &str = "a backup holds transactions back, for at most 30 seconds";
 
 /// A key, and the try that has claimed it.
 type Claim = (KeyspaceId, Key, OpId);
@@ -37,6 +41,8 @@ struct Running {
     /// The client and its request, until it is answered.
     client: Option<(Requester, Operation)>,
     recovers: Option<Claim>,
+    /// Whether it has yet to begin, and so waits during a hold.
+    is_new: bool,
     deadline: Tick,
     retry_at: Option<Tick>,
     backoff: Duration,
@@ -80,6 +86,41 @@ pub(super) fn frees_keys(operation: &Operation) -> bool {
     )
 }
 
+fn hold_of(keyspace: KeyspaceId, placement: &Placement) -> Option<&Hold> {
+    placement
+        .extension()?
+        .hold
+        .as_ref()
+        .filter(|it| it.keyspaces.contains(&keyspace))
+}
+
+fn is_held(keyspace: KeyspaceId, cx: &Context<'_>) -> bool {
+    hold_of(keyspace, cx.placement).is_some_and(|it| it.is_active(cx.now.wall))
+}
+
+/// X10: refuses the claim of a node that has yet to hear of a hold.
+#[inline]
+pub(super) fn check_claim(operation: &Operation, placement: &Placement) -> Result<(), Outcome> {
+    let is_unaware =
+        hold_of(operation.keyspace, placement).is_some_and(|it| operation.epoch < it.since);
+    if is_unaware
+        && matches!(
+            transaction::from_action(&operation.action),
+            Some(Step::Claim { .. })
+        )
+    {
+        return Err(late(HELD));
+    }
+    Ok(())
+}
+
+/// Returns a refusal that tells the client to retry, and to allow more time.
+fn late(why: &str) -> Outcome {
+    let mut late = Outcome::because(Status::Unavailable, why);
+    (late.counts.need, late.counts.alive) = (1, 1);
+    late
+}
+
 impl Coordinator {
     /// Starts an admitted operation that [`concerns`] a transaction.
     pub(super) fn begin_transaction(
@@ -92,6 +133,7 @@ impl Coordinator {
         match self.admit_transaction(&operation, cx) {
             Ok(machine) => {
                 let mut running = Running::new(machine, operation.keyspace, cx.now.tick + timeout);
+                running.is_new = operation.action != Action::Outcome;
                 running.client = Some((requester, operation));
                 self.drive_transaction(cx.dispatch.allocate(Owner::Transaction), running, cx);
             }
@@ -176,15 +218,17 @@ impl Coordinator {
             return;
         };
         if running.deadline <= cx.now.tick {
-            let mut late = Outcome::because(
-                Status::Unavailable,
-                "the transaction did not get all its keys in time",
-            );
-            // This tells the client to allow more time.
-            (late.counts.need, late.counts.alive) = (1, 1);
-            running.machine.give_up(late);
+            if running.is_new
+                && let Some((requester, _)) = running.client
+            {
+                self.in_flight_bytes -= running.bytes;
+                return self.deliver(requester, late(HELD), cx);
+            }
+            running
+                .machine
+                .give_up(late("the transaction did not get all its keys in time"));
         }
-        if running.retry_at.take_if(|at| *at <= cx.now.tick).is_some() {
+        if running.retry_at.take_if(|at| *at <= cx.now.tick).is_some() && !running.is_new {
             running.machine.retry();
         }
         self.drive_transaction(number, running, cx);
@@ -192,7 +236,13 @@ impl Coordinator {
 
     fn drive_transaction(&mut self, number: u64, mut running: Box<Running>, cx: &mut Context<'_>) {
         let now = cx.now.tick;
-        while let Some(effect) = running.machine.poll() {
+        running.is_new = running.is_new && is_held(running.keyspace, cx);
+        if running.is_new {
+            running.retry_at = Some(now + WHILE_HELD);
+        }
+        while !running.is_new
+            && let Some(effect) = running.machine.poll()
+        {
             match effect {
                 Effect::Step {
                     slot,
@@ -254,7 +304,7 @@ impl Coordinator {
         self.transactions.running.insert(number, running);
     }
 
-    /// The claims have made this node learn of every rename that ended before them.
+    /// The claims have made this node learn of every rename or hold that was fenced before them.
     fn check_commit(
         &mut self,
         operation: &Operation,
@@ -262,6 +312,9 @@ impl Coordinator {
         cx: &mut Context<'_>,
     ) -> Result<(), Outcome> {
         check_name(operation, cx.placement)?;
+        if is_held(operation.keyspace, cx) {
+            return Err(late(HELD));
+        }
         let keyspace = keyspace_of(operation.keyspace, cx.placement.topology())?;
         let exceeded = self.exceeded_quota(keyspace, growth, cx);
         exceeded.map_or(Ok(()), |why| {
@@ -329,6 +382,7 @@ impl Running {
             keyspace,
             client: None,
             recovers: None,
+            is_new: false,
             deadline,
             retry_at: None,
             backoff: FIRST_BACKOFF,

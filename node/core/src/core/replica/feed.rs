@@ -4,7 +4,7 @@ use bytes::Bytes;
 use dunlin_protocol::message::{Cut, EntryView, PeerReplyBody, ScanCursor};
 use dunlin_protocol::register::Want;
 use dunlin_protocol::{Canary, Content, Key, KeyspaceId, Millis, PartitionId};
-use dunlin_protocol::{PartitionSet, Status};
+use dunlin_protocol::{PartitionSet, RecordHead, Status};
 use dunlin_storage::{KeyRef, Listed, Position, ScanRange, Visited};
 
 use super::listing::valid_key;
@@ -30,6 +30,7 @@ pub(crate) struct FeedWork {
     pub(crate) is_exact: bool,
     pub(crate) resume: Option<ScanCursor>,
     pub(crate) keys_only: bool,
+    pub(crate) marks_claims: bool,
     pub(crate) limit_bytes: usize,
     /// The cluster's time.
     pub(crate) now: Millis,
@@ -122,6 +123,7 @@ impl Reading<'_> {
             MOST_SKIPPED - *skipped,
         );
         let mut left = allowed;
+        let is_marked = |head: &RecordHead| work.marks_claims && head.is_claimed();
         let visit = &mut |visited: &Visited<'_>| {
             if read.bytes >= limit_bytes || *skipped >= MOST_SKIPPED {
                 return false;
@@ -130,7 +132,7 @@ impl Reading<'_> {
             let skips_deleted = since.is_none() || Canary::FeedSkipsTombstones.is_planted();
             match visited.entry.register.record {
                 _ if Key::is_hidden(visited.key, &work.prefix) => *skipped += 1,
-                Some(held) if !(held.head.tombstone && skips_deleted) => {
+                Some(held) if !(held.head.tombstone && skips_deleted) || is_marked(&held.head) => {
                     let value = (!work.keys_only).then(|| held.place.frame_len() as usize);
                     read.bytes += visited.key.len() + value.unwrap_or(0).max(ENTRY_BYTES);
                     let inline = (!work.keys_only).then(|| visited.record()).flatten();
@@ -190,7 +192,9 @@ impl Reading<'_> {
                 version: head.version,
                 expires_at: head.expires_at,
                 value_len: head.full_len(),
-                content: if head.tombstone {
+                content: if is_marked(&head) {
+                    None
+                } else if head.tombstone {
                     Some(Content::Tombstone)
                 } else {
                     content

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use dunlin_membership::{ChangeError, MAX_TOPOLOGY_BYTES, Placement, encode_extended};
 use dunlin_membership::{KeyspaceError, rename_keyspace};
 use dunlin_protocol::phrase::STOP_NODE;
-use dunlin_protocol::{Change, ExtendedSettings, KeyspaceId, Millis};
+use dunlin_protocol::{Cell, Change, ExtendedSettings, Hold, KeyspaceId, Millis, OpId, Times};
 use dunlin_protocol::{Epoch, Extended, Extension, Outcome, Status, Topology, Version};
 
 /// Returns the extension of the node's own topology. A node that does not know it decides nothing.
@@ -47,6 +47,43 @@ pub(super) fn rename(
     Ok(next)
 }
 
+/// X10: begins a hold, or ends it if there are no keyspaces. Returns `None` if nothing changes.
+pub(super) fn hold(
+    present: &Extended,
+    id: OpId,
+    keyspaces: &[KeyspaceId],
+    now: Millis,
+) -> Result<Option<Extended>, Outcome> {
+    let (held, begins) = (present.extension.hold.as_ref(), !keyspaces.is_empty());
+    if begins == held.is_some_and(|it| it.id == id) {
+        return Ok(None);
+    }
+    if begins && held.is_some_and(|it| it.is_active(now)) {
+        let why = "another backup holds transactions: try again in 30 seconds";
+        return Err(Outcome::because(Status::PreconditionFailed, why));
+    }
+    let mut next = present.extension.extend(in_next_epoch(&present.topology));
+    let since = next.topology.epoch;
+    let known = keyspaces
+        .iter()
+        .filter_map(|it| present.topology.keyspace(*it));
+    for place in
+        std::collections::BTreeSet::from_iter(known.clone().map(|it| usize::from(it.assignment)))
+    {
+        for replicas in &mut next.topology.assignments[place].partitions {
+            replicas.number = since;
+        }
+    }
+    let until = now + Hold::LASTS + Times::default().max_clock_skew;
+    next.extension.hold = begins.then(|| Hold {
+        id,
+        keyspaces: known.map(|it| it.id).collect(),
+        since,
+        until,
+    });
+    Ok(Some(next))
+}
+
 /// Adds the settings that live in the extension to `next`, which is what `change` made of
 /// `present`. Returns `None` if nothing changes.
 pub(super) fn configure(
@@ -64,15 +101,24 @@ pub(super) fn configure(
         Change::AlterKeyspace { keyspace, settings } => (topology.keyspace(*keyspace), settings),
         _ => return Ok(next),
     };
-    let id = keyspace.expect("the change has succeeded").id;
+    let keyspace = keyspace.expect("the change has succeeded");
+    let id = keyspace.id;
     let before = extension.levels.get(&id).copied().unwrap_or_default();
     if let Change::CreateKeyspace { name, .. } = change
         && present.topology.keyspace(id).is_some()
-        && extended.levels != before
+        && (extended.levels != before || extended.is_merging != extension.merging.contains(&id))
     {
         return Err(KeyspaceError::Taken(name.clone()).into());
     }
     let mut extension = extension.clone();
+    if extended.is_merging && extension.merging.insert(id) {
+        if present.topology.keyspace(id).is_some() {
+            return Err(KeyspaceError::MergingFixed(keyspace.name.clone()).into());
+        }
+        if !topology.is_serial_off(id) || keyspace.partition_by != Some(Cell::partition_by()) {
+            return Err(KeyspaceError::MergingImplies.into());
+        }
+    }
     let levels = extended.levels_after(settings, before);
     if levels != before {
         extension.levels.insert(id, levels);

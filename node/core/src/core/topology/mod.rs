@@ -61,6 +61,7 @@ struct Wanted {
 enum Task {
     Change(Change, ExtendedSettings),
     Rename(KeyspaceId, String),
+    Hold(OpId, Vec<KeyspaceId>),
     Setting(SettingChange),
     LeaveRegion(KeyspaceId, String),
     Region(RegionChange),
@@ -219,6 +220,7 @@ impl Reconfigurer {
         let task = match edit {
             KeyspaceEdit::Rename(name) => Task::Rename(keyspace, name),
             KeyspaceEdit::LeaveRegion(region) => Task::LeaveRegion(keyspace, region),
+            KeyspaceEdit::Hold(id, keyspaces) => Task::Hold(id, keyspaces),
             KeyspaceEdit::KeepDeleted(millis) => {
                 let mut extended = ExtendedSettings::default();
                 extended.keep_deleted_millis = Some(millis);

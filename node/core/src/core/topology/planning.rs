@@ -49,6 +49,7 @@ impl Plan {
                     .and_then(|next| extending::configure(whole, extend(next), change, extended))
             }
             Task::Rename(keyspace, name) => extending::rename(whole, *keyspace, name),
+            Task::Hold(id, keyspaces) => Ok(extending::hold(whole, *id, keyspaces, self.now)?),
             Task::Setting(change) => Ok(settings::apply(whole, change)?),
             Task::LeaveRegion(keyspace, region) => {
                 leave_region(present, *keyspace, region).map(extend)

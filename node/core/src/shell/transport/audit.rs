@@ -281,6 +281,11 @@ fn of_request(request: &ClientRequest, name: &dyn Fn(KeyspaceId) -> String) -> O
                 name(*id),
                 format!("leave_region={region}"),
             ),
+            KeyspaceEdit::Hold(_, keyspaces) => Entry::new(
+                "transactions.hold",
+                "",
+                format!("keyspaces={}", keyspaces.len()),
+            ),
             KeyspaceEdit::KeepDeleted(millis) => {
                 let details = format!("keep_deleted_millis={millis}");
                 Entry::new("keyspace.alter", name(*id), details)
@@ -407,6 +412,7 @@ fn keyspace(settings: &[Setting], extended: &ExtendedSettings) -> String {
             .chain(placed)
             .chain(serial)
             .chain(survive)
+            .chain(extended.is_merging.then(|| "merging=true".to_owned()))
             .chain(kept),
     )
 }

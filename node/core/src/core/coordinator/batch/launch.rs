@@ -17,7 +17,7 @@ use super::{BatchFlight, KeyFlight, Plan, Stage};
 use crate::core::coordinator::admission::{check_value, keyspace_of};
 use crate::core::coordinator::launch::{CHECK_TIMEOUT, superseding};
 use crate::core::coordinator::selection::{Near, Selection, plan_read};
-use crate::core::coordinator::{Caller, Context, Coordinator, Owner, Request, reply};
+use crate::core::coordinator::{Caller, Context, Coordinator, Owner, Request, cells, reply};
 use crate::core::replica::{Work, takes_batches};
 use crate::core::shares::Claim;
 use crate::core::shedding::Shedding;
@@ -177,7 +177,16 @@ impl Coordinator {
         action: &BatchAction,
         cx: &mut Context<'_>,
     ) -> bool {
-        if decided_by(key.as_bytes()).is_some() {
+        let len = match action {
+            BatchAction::Write {
+                value: Some((value, _)),
+                ..
+            } => value.len(),
+            _ => 0,
+        };
+        if decided_by(key.as_bytes()).is_some()
+            || cells::is_merging(keyspace.id, cx) && cells::check(keyspace, key, len).is_err()
+        {
             return false;
         }
         if let BatchAction::Write {

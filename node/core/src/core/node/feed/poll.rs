@@ -132,6 +132,7 @@ impl Poll {
             is_exact: self.asked.is_exact,
             resume: self.asked.resume.clone(),
             keys_only: self.asked.keys_only,
+            marks_claims: self.asked.marks_claims,
             limit_bytes: self.asked.limit_bytes as usize,
             now,
         }

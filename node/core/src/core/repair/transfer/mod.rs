@@ -197,8 +197,8 @@ impl Transfers {
         copies.for_each(|safety| *safety = to);
     }
 
-    /// Lets all copies continue under the numbers that a rename has given their partitions. It
-    /// changes no quorum. After an unseen epoch, the replicas may have changed and changed back.
+    /// Lets all copies continue under the numbers from a rename or a hold, which change no quorum.
+    /// After an unseen epoch, the replicas may have changed and changed back.
     fn follow_rename(&mut self, cx: &Context<'_>) {
         let topology = cx.placement.topology();
         let before = self.planned.replace(topology.clone());
@@ -206,12 +206,12 @@ impl Transfers {
             return;
         };
         let epoch = Epoch(before.epoch.0 + 1);
-        let mut renames = cx
-            .placement
-            .extension()
-            .into_iter()
-            .flat_map(|it| &it.renamed);
-        if !renames.any(|(_, renamed)| *renamed == epoch) {
+        let mut renames = cx.placement.extension().into_iter().flat_map(|it| {
+            it.renamed
+                .values()
+                .chain(it.hold.iter().map(|it| &it.since))
+        });
+        if !renames.any(|renamed| *renamed == epoch) {
             return;
         }
         let renumber = |moving: Moving| {
