@@ -6,6 +6,7 @@ mod encryption;
 mod fixture;
 mod following;
 mod full_disks;
+mod holds;
 mod interruptions;
 mod keys;
 mod partial;

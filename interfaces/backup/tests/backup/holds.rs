@@ -1,0 +1,84 @@
+//! Runs that hold transactions back.
+
+use std::cell::Cell;
+use std::collections::BTreeSet;
+
+use dunlin_protocol::Canary;
+use dunlin_sim::Fault;
+
+use super::{SECOND, Shelf, cluster};
+
+/// Returns in how many seeds a restore shows half a transaction. Nodes crash during the runs.
+fn torn(holds: bool) -> usize {
+    let count = std::sync::atomic::AtomicUsize::new(0);
+    cluster(3).seeds(0..3).run(async |net| {
+        let (db, shelf, is_over) = (net.client().await?, Shelf::new(), Cell::new(false));
+        let write = async {
+            while !is_over.get() {
+                db.transact((0..6).map(|it| db.increment(format!("k{it}"), 1)))
+                    .timeout(20 * SECOND)
+                    .await
+                    .expect("it waits");
+            }
+        };
+        let save = async {
+            net.inject(Fault::crash_of_proposer().lasting(2 * SECOND));
+            let run = shelf
+                .backup(&db, |it| it.holds_transactions = holds)
+                .once()
+                .await;
+            is_over.set(true);
+            run
+        };
+        let run = tokio::join!(write, save).1?;
+        assert_eq!(run.is_held, holds);
+        let all = shelf.contents(&db, &run).await?;
+        let is_torn = all.len() != 6 || BTreeSet::from_iter(all.values()).len() > 1;
+        count.fetch_add(is_torn.into(), std::sync::atomic::Ordering::Relaxed);
+        Ok(())
+    });
+    count.into_inner()
+}
+
+#[test]
+#[ignore = "long"]
+fn only_a_held_run_has_whole_transactions() {
+    assert!(torn(false) > 0);
+    assert_eq!(torn(true), 0);
+}
+
+#[test]
+fn a_run_completes_the_transactions_of_a_dead_node() {
+    let whole = |canary| {
+        let is_whole = std::sync::Mutex::new(true);
+        cluster(3).steady().run(async |net| {
+            Canary::plant(canary);
+            let (db, shelf) = (net.client().await?, Shelf::new());
+            db.prefer_contacted_node();
+            // The crash finds these in all of their phases.
+            let mut running = tokio::task::JoinSet::new();
+            for pair in 0..80 {
+                running.spawn(
+                    db.transact(["a", "b"].map(|it| db.put(format!("{it}{pair}"), 1)))
+                        .into_future(),
+                );
+                net.sleep(SECOND / 1000 * (pair % 4 / 3)).await;
+            }
+            drop(running);
+            net.inject(Fault::crash(db.contacted_node().0 as usize).lasting(SECOND / 2));
+            let run = shelf
+                .backup(&db, |it| it.holds_transactions = true)
+                .once()
+                .await?;
+            let all = shelf.contents(&db, &run).await?;
+            let has = |key: String| all.contains_key(key.as_bytes());
+            *is_whole.lock().unwrap() =
+                (0..80).all(|it| has(format!("a{it}")) == has(format!("b{it}")));
+            Canary::plant(None);
+            Ok(())
+        });
+        is_whole.into_inner().unwrap()
+    };
+    assert!(whole(None));
+    assert_eq!(whole(Some(Canary::BackupIgnoresClaim)), !Canary::ARE_BUILT);
+}
