@@ -83,8 +83,6 @@ pub enum Canary {
     CommitIgnoresAbort,
     /// A recovery releases a claim unchanged, although the transaction has committed.
     RecoveryDropsWrites,
-    /// A backup saves the old value of a claimed key. Only a test of backups plants this.
-    BackupIgnoresClaim,
     /// Deleting a map also deletes the maps with similar names.
     DeleteCrossesNames,
     /// Clients and nodes take on every request, however long it has to wait.

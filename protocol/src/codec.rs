@@ -154,6 +154,9 @@ impl PeerReply {
                 compact::encode(out, self)
             }
             Body::Batch(_) => compact::encode_only(out, self),
+            Body::Page(ref it) if out.is_compact_page(it.entries.len()) => {
+                compact::encode(out, self)
+            }
             _ => encode_body(out, self),
         })
     }
@@ -176,6 +179,9 @@ impl ClientReply {
             match self.body {
                 Body::Outcome(_) | Body::Receipted(..) => compact::encode(out, self),
                 Body::Batch(_) => compact::encode_only(out, self),
+                Body::Page(ref it) if out.is_compact_page(it.entries.len()) => {
+                    compact::encode(out, self)
+                }
                 _ => encode_body(out, self),
             }
         })

@@ -26,7 +26,7 @@ pub struct Outgoing {
     large: Vec<(usize, Bytes)>,
     /// Whether a message is being encoded within [`frame`](Self::frame).
     is_framing: bool,
-    is_compact: bool,
+    version: Option<Version>,
     /// The number of bytes outside `rest`.
     shared_len: usize,
 }
@@ -35,11 +35,16 @@ impl Outgoing {
     /// Lets further messages use the cheapest encoding that this version has. By default they use
     /// MessagePack, which all versions read.
     pub fn set_version(&mut self, version: Version) {
-        self.is_compact = version >= Version::COMPACT;
+        self.version = Some(version);
     }
 
     pub(crate) fn is_compact(&self) -> bool {
-        self.is_compact
+        self.version >= Some(Version::COMPACT)
+    }
+
+    /// Whether a page of this length is compact. A longer one could have too many attributes.
+    pub(crate) fn is_compact_page(&self, entries: usize) -> bool {
+        self.version >= Some(Version::MERGING) && entries <= 128
     }
 
     /// Returns the number of bytes.
@@ -164,7 +169,7 @@ impl Outgoing {
     /// Appends other messages.
     pub fn append(&mut self, mut other: Self) {
         if self.is_empty() {
-            other.is_compact = self.is_compact;
+            other.version = self.version;
             *self = other;
             return;
         }

@@ -72,7 +72,7 @@ impl Version {
     pub const FAILOVER: Self = Self(4);
     /// The version that brought [transactions](crate::transaction).
     pub const TRANSACTIONS: Self = Self(4);
-    /// The version that brought merging keyspaces, which hold [cells](crate::Cell).
+    /// The version that brought merging keyspaces, and a compact encoding of short pages.
     pub const MERGING: Self = Self(4);
     /// The version that brought [`Notice`](crate::message::Notice), and the requests that report an
     /// overload, charge a quota, and ask for other tenants.

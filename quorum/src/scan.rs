@@ -1,6 +1,6 @@
 //! `Scan`: one page of keys, from partitions with the same replicas.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::time::Duration;
 
 use dunlin_protocol::message::{PageEntry, ReplicaPage};
@@ -254,26 +254,39 @@ impl Scan {
         let last = |page: &ReplicaPage| page.entries.last().map(|e| (e.partition, e.key.clone()));
         let unfinished = self.pages.iter().filter(|(_, page)| !page.done);
         let mut complete_upto = unfinished.filter_map(|(_, page)| last(page)).min();
-        let mut views: BTreeMap<Place, Vec<(usize, View)>> = BTreeMap::new();
-        for (replica, page) in std::mem::take(&mut self.pages) {
-            for PageEntry {
-                partition,
-                key,
-                view,
-            } in page.entries
-            {
-                let place = (partition, key);
-                if complete_upto.as_ref().is_none_or(|upto| place <= *upto) {
-                    views.entry(place).or_default().push((replica, view));
-                }
+        let mut items = Vec::with_capacity(self.pages.first().map_or(0, |it| it.1.entries.len()));
+        let mut pages = Vec::from_iter(
+            self.pages
+                .drain(..)
+                .map(|(replica, it)| (replica, it.entries.into_iter())),
+        );
+        let mut shown = Vec::with_capacity(pages.len());
+        loop {
+            let firsts = pages
+                .iter()
+                .enumerate()
+                .filter_map(|(at, it)| Some((at, it.1.as_slice().first()?)));
+            let lowest = firsts
+                .min_by_key(|(_, it)| (it.partition, &it.key))
+                .map(|it| it.0);
+            let Some((from, entry)) =
+                lowest.and_then(|at| Some((pages[at].0, pages[at].1.next()?)))
+            else {
+                break;
+            };
+            let place = (entry.partition, entry.key);
+            if complete_upto.as_ref().is_some_and(|upto| place > *upto) {
+                break;
             }
-        }
-        let mut items = Vec::new();
-        for (place, mut shown) in views {
-            for replica in self.candidates.answered().iter() {
-                if shown.iter().all(|(r, _)| *r != replica) {
-                    shown.push((replica, View::absent()));
-                }
+            shown.clear();
+            shown.push((from, entry.view));
+            for (replica, rest) in pages.iter_mut().filter(|it| it.0 != from) {
+                let has_it = rest
+                    .as_slice()
+                    .first()
+                    .is_some_and(|it| it.partition == place.0 && it.key == place.1);
+                let entry = if has_it { rest.next() } else { None };
+                shown.push((*replica, entry.map_or_else(View::absent, |it| it.view)));
             }
             if items.len() == self.plan.limit as usize {
                 // The page is full, and ends with its last item.

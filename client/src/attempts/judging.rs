@@ -139,6 +139,16 @@ impl Attempts {
                 self.too_short += 1;
                 self.refusal = Some(outcome);
                 self.advance(now);
+                // A held transaction is refused early, until an attempt has too little time for
+                // that.
+                let is_last = self.pause_until.max(now) + super::sending::SHORTEST > self.deadline;
+                if is_last
+                    && self.counted == 0
+                    && self.done.is_none()
+                    && decided_by(self.operation.key.as_bytes()).is_some()
+                {
+                    self.end();
+                }
             }
             // A suspect replica stays suspect until it is rebuilt.
             Status::Unavailable | Status::Suspect => {

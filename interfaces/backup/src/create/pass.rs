@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use dunlin_client::boxed;
 use dunlin_client::{ChangeToken, Changed, Client, Content, Key, KeyspaceId, Status};
-use dunlin_protocol::{Canary, PartitionId, PartitionSet};
+use dunlin_protocol::{PartitionId, PartitionSet};
 use futures_util::{StreamExt, TryStreamExt, stream};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
@@ -214,10 +214,11 @@ impl Pass {
         let partitions = (lane * width..(lane + 1) * width).map(|it| PartitionId(it as u16));
         let mut open = BTreeSet::from_iter(partitions.clone());
         let changes = self.client.changes().partitions(partitions).since(since);
-        let mut changes = changes.fresh_since(self.started).timeout(self.timeout);
-        if !Canary::BackupIgnoresClaim.is_planted() {
-            changes = changes.mark_claims();
-        }
+        let mut changes = changes
+            .mark_claims()
+            .fresh_since(self.started)
+            .timeout(self.timeout);
+
         if self.limit_bytes.is_some() {
             changes = changes.page_bytes(SHORT_PAGE_BYTES);
         }

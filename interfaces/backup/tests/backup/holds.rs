@@ -3,7 +3,6 @@
 use std::cell::Cell;
 use std::collections::BTreeSet;
 
-use dunlin_protocol::Canary;
 use dunlin_sim::Fault;
 
 use super::{SECOND, Shelf, cluster};
@@ -48,37 +47,36 @@ fn only_a_held_run_has_whole_transactions() {
 }
 
 #[test]
-fn a_run_completes_the_transactions_of_a_dead_node() {
-    let whole = |canary| {
-        let is_whole = std::sync::Mutex::new(true);
-        cluster(3).steady().run(async |net| {
-            Canary::plant(canary);
-            let (db, shelf) = (net.client().await?, Shelf::new());
-            db.prefer_contacted_node();
-            // The crash finds these in all of their phases.
-            let mut running = tokio::task::JoinSet::new();
-            for pair in 0..80 {
-                running.spawn(
-                    db.transact(["a", "b"].map(|it| db.put(format!("{it}{pair}"), 1)))
-                        .into_future(),
-                );
-                net.sleep(SECOND / 1000 * (pair % 4 / 3)).await;
+fn a_run_resolves_the_claims_of_a_dead_node() {
+    cluster(3).steady().run(async |net| {
+        let (db, shelf) = (net.client().await?, Shelf::new());
+        let claims = async || {
+            let (mut pass, mut count) = (db.changes().mark_claims(), 0);
+            while let Some(page) = pass.next().await.expect("the nodes run") {
+                count += page.changes.iter().filter(|it| it.is_claimed).count();
             }
-            drop(running);
-            net.inject(Fault::crash(db.contacted_node().0 as usize).lasting(SECOND / 2));
-            let run = shelf
-                .backup(&db, |it| it.holds_transactions = true)
-                .once()
-                .await?;
-            let all = shelf.contents(&db, &run).await?;
-            let has = |key: String| all.contains_key(key.as_bytes());
-            *is_whole.lock().unwrap() =
-                (0..80).all(|it| has(format!("a{it}")) == has(format!("b{it}")));
-            Canary::plant(None);
-            Ok(())
-        });
-        is_whole.into_inner().unwrap()
-    };
-    assert!(whole(None));
-    assert_eq!(whole(Some(Canary::BackupIgnoresClaim)), !Canary::ARE_BUILT);
+            count
+        };
+        db.prefer_contacted_node();
+        // The crash finds these in all of their phases.
+        let mut running = tokio::task::JoinSet::new();
+        for pair in 0..20 {
+            running.spawn(
+                db.transact(["a", "b"].map(|it| db.put(format!("{it}{pair}"), 1)))
+                    .into_future(),
+            );
+            net.sleep(SECOND / 1000).await;
+        }
+        drop(running);
+        net.inject(Fault::crash(db.contacted_node().0 as usize).lasting(SECOND));
+        net.sleep(40 * SECOND).await;
+        assert!(claims().await > 0);
+        let all = shelf.contents(&db, &shelf.save(&db).await?).await?;
+        assert_eq!(claims().await, 0);
+        let has = |key: String| all.contains_key(key.as_bytes());
+        assert!(
+            !all.is_empty() && (0..20).all(|it| has(format!("a{it}")) == has(format!("b{it}")))
+        );
+        Ok(())
+    });
 }

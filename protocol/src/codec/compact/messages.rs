@@ -6,8 +6,9 @@ use bytes::Bytes;
 
 use super::{Compact, ESCAPE, Reader, Writer};
 use crate::message::{
-    Batch, BatchAction, BatchCall, BatchReply, BatchResult, ClientReply, Commit, Commits, KeyCall,
-    KeyHead, KeyReplies, KeyReply, KeyRequest, PeerReply, PeerReplyBody, RegisterCall, ReplyBody,
+    Batch, BatchAction, BatchCall, BatchReply, BatchResult, ClientReply, Commit, Commits,
+    EntryView, KeyCall, KeyHead, KeyReplies, KeyReply, KeyRequest, PageDigest, PageEntry,
+    PeerReply, PeerReplyBody, RegisterCall, ReplicaPage, ReplyBody, ScanCursor, ScanPage,
 };
 use crate::register::{PendingView, RecordView, RegisterReply, RegisterRequest, View, Want};
 use crate::{
@@ -106,6 +107,12 @@ structs! {
     KeyCall[Batch::MAX_KEYS] { partition, number, key, request }
     KeyHead { stamp, version, ballot, expires_at, tombstone }
     KeyReplies { keys }
+    PageEntry[Batch::MAX_KEYS] { partition, key, view }
+    PageDigest { keys, hash, is_undecided }
+    ReplicaPage { entries, done, digest }
+    EntryView[Batch::MAX_KEYS] { key, version, expires_at, value_len, content }
+    ScanCursor { partition, after }
+    ScanPage { entries, next, seen }
 }
 
 enums! {
@@ -157,9 +164,16 @@ enums! {
         1 => Outcome(outcome),
         2 => Receipted(outcome, receipt),
         3 => Batch(replies),
+        4 => Page(page),
         ..other
     }
-    ReplyBody { 0 => Outcome(outcome), 1 => Receipted(outcome, receipt), 2 => Batch(all), ..other }
+    ReplyBody {
+        0 => Outcome(outcome),
+        1 => Receipted(outcome, receipt),
+        2 => Batch(all),
+        3 => Page(page),
+        ..other
+    }
     BatchAction[Batch::MAX_KEYS] {
         0 => Get { version, acknowledged_by },
         1 => Write { value, ttl_millis },
@@ -195,6 +209,16 @@ impl Compact for Ancestor {
             op_id: Stamp::from_bits(u128::take(from)),
             stamp: Stamp::from_bits(u128::take(from)),
         }
+    }
+}
+
+impl Compact for [u8; 32] {
+    fn put(&self, to: &mut Writer<'_>) {
+        to.out.put_array(*self);
+    }
+
+    fn take(from: &mut Reader<'_>) -> Self {
+        from.array()
     }
 }
 

@@ -187,3 +187,42 @@ fn transactions_are_what_they_were() {
         "35c55279302654a91e3025b7cb4821c71872d2909fc4e6fabd4aa95c1cfbbe36"
     );
 }
+
+#[test]
+fn compact_pages_holds_and_merging_are_what_they_were() {
+    use dunlin_protocol::{
+        Epoch, Extension, Hold, KeyspaceEdit, KeyspaceId, KeyspaceSettings, Outgoing, Stamp,
+        Version,
+    };
+
+    let mut out = Outgoing::default();
+    out.set_version(Version::MERGING);
+    super::peer_replies()
+        .iter()
+        .for_each(|it| it.write(&mut out, 1).expect("it is short"));
+    super::client_replies()
+        .iter()
+        .for_each(|it| it.write(&mut out, 1).expect("it is short"));
+    let (id, mut extension) = (Stamp::new(Millis(1), 2, 3), Extension::of(Version::MERGING));
+    extension.merging.insert(KeyspaceId(4));
+    extension.hold = Some(Hold {
+        id,
+        keyspaces: [KeyspaceId(5)].into(),
+        since: Epoch(6),
+        until: Millis(7),
+    });
+    let mut feed = dunlin_protocol::message::AskFeed::default();
+    feed.marks_claims = true;
+    let requests = (
+        KeyspaceEdit::Hold(id, vec![KeyspaceId(5)]),
+        KeyspaceSettings::default().merging().extended,
+        feed,
+    );
+    dunlin_protocol::codec::encode_body(&mut out, &requests);
+    let all = [
+        out.to_vec(),
+        rmp_serde::to_vec_named(&extension).expect("memory takes it"),
+    ]
+    .concat();
+    assert_eq!(blake3::hash(&all).to_hex().as_str(), "854de6ccb0b9efbd57e7c2505a14cf65dea34a5802011e39f5abae789c78bce1");
+}

@@ -36,18 +36,17 @@ pub(in crate::trial) fn observations_in(
     key: &Key,
 ) -> Vec<Observation> {
     let now = world.now();
-    let partition = world
-        .founders
-        .partitioning
-        .partition(keyspace, key.as_bytes());
+
     let newest = world.topology().map(|topology| topology.epoch);
     let sight = |machine: &Rc<Machine>| {
         let probe = machine.probe()?;
+        let topology = probe.topology()?;
+        let partition = topology.partition_of(keyspace, key.as_bytes());
         let (node, fresh, complete) = probe.lags(Unit {
             keyspace,
             partition,
         })?;
-        let topology = probe.topology()?;
+
         let is_replica = topology
             .replicas(keyspace, partition)?
             .since(node)

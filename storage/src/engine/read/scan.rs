@@ -22,8 +22,10 @@ use crate::place::Position;
 
 /// How many memtable entries a scan copies under one lock at first. The number doubles with each
 /// step.
-const SCAN_STEP: usize = 64;
+const SCAN_STEP: usize = 16;
 const MAX_SCAN_STEP: usize = 256;
+/// A scan that must not wait gives up after passing over this many forgotten keys.
+const MAX_SKIPS: usize = 256;
 
 impl Engine {
     /// Visits keys in the order of partition and key, until `visit` returns `false` or `limit` keys
@@ -53,6 +55,17 @@ impl Engine {
     ) -> Result<bool, ReadError> {
         let visit =
             &mut |visited: &Visited<'_>| visit(visited.partition, visited.key, visited.entry);
+        self.try_scan_with(range, limit, wait, visit)
+    }
+
+    /// Like [`try_scan`](Self::try_scan), but `visit` also gets the records that are small.
+    pub fn try_scan_with(
+        &self,
+        range: ScanRange<'_>,
+        limit: usize,
+        wait: Wait,
+        visit: &mut dyn FnMut(&Visited<'_>) -> bool,
+    ) -> Result<bool, ReadError> {
         self.scan_of(Scope::All, range, limit, wait, visit)
     }
 
@@ -115,6 +128,11 @@ impl Engine {
         let mut from = Bytes::from(full(start));
         let prefix: Prefix = *from.first_chunk().expect("partition and keyspace");
         let mut step = SCAN_STEP;
+        let mut skips = if below.wait == Wait::Never {
+            MAX_SKIPS
+        } else {
+            usize::MAX
+        };
         loop {
             let wanted = Wanted {
                 partition,
@@ -136,7 +154,15 @@ impl Engine {
             step = (2 * step).min(MAX_SCAN_STEP);
             let merging = below.at(view, &from, inclusive)?;
             let newer = (&entries[..], shown_from);
-            match self.visit(newer, merging, range, &prefix, upto.as_deref(), left, visit)? {
+            match self.visit(
+                newer,
+                merging,
+                range,
+                &prefix,
+                upto.as_deref(),
+                (left, &mut skips),
+                visit,
+            )? {
                 Reached::Stop => return Ok(false),
                 Reached::EndOfRange => return Ok(true),
                 Reached::Upto => {}
@@ -228,7 +254,7 @@ impl Engine {
         range: &ScanRange<'_>,
         prefix: &Prefix,
         upto: Option<&[u8]>,
-        left: &mut usize,
+        (left, skips): (&mut usize, &mut usize),
         visit: &mut dyn FnMut(&Visited<'_>) -> bool,
     ) -> Result<Reached, ReadError> {
         let mut newer = newer.iter().peekable();
@@ -270,6 +296,8 @@ impl Engine {
                     return Ok(Reached::Stop);
                 }
                 *left -= 1;
+            } else {
+                *skips = skips.checked_sub(1).ok_or(ReadError::WouldBlock)?;
             }
             if is_below {
                 below.advance()?;

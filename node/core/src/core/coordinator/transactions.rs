@@ -41,8 +41,8 @@ struct Running {
     /// The client and its request, until it is answered.
     client: Option<(Requester, Operation)>,
     recovers: Option<Claim>,
-    /// Whether it has yet to begin, and so waits during a hold.
-    is_new: bool,
+    /// Until when it may wait for a hold to end, unless it has begun.
+    waits_until: Option<Tick>,
     deadline: Tick,
     retry_at: Option<Tick>,
     backoff: Duration,
@@ -133,7 +133,9 @@ impl Coordinator {
         match self.admit_transaction(&operation, cx) {
             Ok(machine) => {
                 let mut running = Running::new(machine, operation.keyspace, cx.now.tick + timeout);
-                running.is_new = operation.action != Action::Outcome;
+                // The refusal must arrive before the client gives up.
+                running.waits_until =
+                    (operation.action != Action::Outcome).then(|| cx.now.tick + timeout / 2);
                 running.client = Some((requester, operation));
                 self.drive_transaction(cx.dispatch.allocate(Owner::Transaction), running, cx);
             }
@@ -217,18 +219,20 @@ impl Coordinator {
         let Some(mut running) = self.transactions.running.remove(&number) else {
             return;
         };
+        if running.waits_until.is_some_and(|it| it <= cx.now.tick)
+            && let Some((requester, _)) = running.client
+        {
+            self.in_flight_bytes -= running.bytes;
+            return self.deliver(requester, late(HELD), cx);
+        }
         if running.deadline <= cx.now.tick {
-            if running.is_new
-                && let Some((requester, _)) = running.client
-            {
-                self.in_flight_bytes -= running.bytes;
-                return self.deliver(requester, late(HELD), cx);
-            }
             running
                 .machine
                 .give_up(late("the transaction did not get all its keys in time"));
         }
-        if running.retry_at.take_if(|at| *at <= cx.now.tick).is_some() && !running.is_new {
+        if running.retry_at.take_if(|at| *at <= cx.now.tick).is_some()
+            && running.waits_until.is_none()
+        {
             running.machine.retry();
         }
         self.drive_transaction(number, running, cx);
@@ -236,11 +240,13 @@ impl Coordinator {
 
     fn drive_transaction(&mut self, number: u64, mut running: Box<Running>, cx: &mut Context<'_>) {
         let now = cx.now.tick;
-        running.is_new = running.is_new && is_held(running.keyspace, cx);
-        if running.is_new {
-            running.retry_at = Some(now + WHILE_HELD);
+        running
+            .waits_until
+            .take_if(|_| !is_held(running.keyspace, cx));
+        if let Some(until) = running.waits_until {
+            running.retry_at = Some(until.min(now + WHILE_HELD));
         }
-        while !running.is_new
+        while running.waits_until.is_none()
             && let Some(effect) = running.machine.poll()
         {
             match effect {
@@ -382,7 +388,7 @@ impl Running {
             keyspace,
             client: None,
             recovers: None,
-            is_new: false,
+            waits_until: None,
             deadline,
             retry_at: None,
             backoff: FIRST_BACKOFF,

@@ -4,7 +4,7 @@
 use dunlin_protocol::message::{PageEntry, PeerReplyBody, ReplicaPage, ReplicaScan};
 use dunlin_protocol::register::{View, Want};
 use dunlin_protocol::{Key, Millis, Status, Topology};
-use dunlin_storage::{KeyRef, ScanRange};
+use dunlin_storage::{KeyRef, ScanRange, Visited};
 
 use super::listing::valid_key;
 use super::reading::{PAGE_BYTES, Reading, Unread, frame_bytes};
@@ -72,9 +72,16 @@ impl Reading<'_> {
             ..ScanRange::all(scan.keyspace, scan.first, scan.last)
         };
         let (mut found, mut bytes) = (Vec::<(_, _, bool)>::new(), 0);
-        let done = self
-            .store
-            .scan(range, VISITS, self.wait, &mut |partition, key, entry| {
+        let done = self.store.scan(
+            range,
+            VISITS,
+            self.wait,
+            &mut |&Visited {
+                      partition,
+                      key,
+                      entry,
+                      ..
+                  }| {
                 let is_recent =
                     entry.register.stored_at >= since || entry.register.pending.is_some();
                 if is_recent {
@@ -86,7 +93,8 @@ impl Reading<'_> {
                 found.pop_if(|(.., is_recent)| !*is_recent);
                 found.push((partition, key.to_vec(), is_recent));
                 true
-            });
+            },
+        );
         let done = done.map_err(|error| self.unread(&error))?;
         let entries = found.into_iter().map(|(partition, key, is_recent)| {
             let at = KeyRef {

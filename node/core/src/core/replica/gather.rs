@@ -7,7 +7,7 @@ use dunlin_protocol::message::{
     Direction, Gather, GatherTask, Gathered, PageEntry, PeerReplyBody, Share, Tally,
 };
 use dunlin_protocol::register::{RecordView, View, Want};
-use dunlin_protocol::{Content, Key, KeyspaceId, Millis, PartitionId, PartitionSet, Status};
+use dunlin_protocol::{Content, Key, KeyspaceId, Millis, PartitionSet, Status};
 use dunlin_storage::{Entry, KeyRef, Position, ScanRange, SortedRange, Visited};
 
 use super::carry_out::{Stop, check_deadline, other_number};
@@ -326,7 +326,7 @@ impl Reading<'_> {
                 ..ScanRange::all(gather.keyspace, partition, partition)
             };
             let mut sum = Sum::default();
-            let visit = &mut |_: PartitionId, key: &[u8], entry: &Entry| {
+            let visit = &mut |&Visited { key, entry, .. }: &Visited<'_>| {
                 position = position.max(entry.position);
                 Key::is_hidden(key, &gather.prefix) || sum.add(key, entry, wall)
             };

@@ -287,12 +287,21 @@ impl Replica {
         asker: Asker,
         scan: &ReplicaScan,
     ) -> Option<Answered> {
-        // Always deferred: a scan that matches few keys still looks at many.
+        // Other scans may look into many partitions, even if they match few keys.
+        let is_collection = scan.first == scan.last
+            && !scan.prefix.is_empty()
+            && scan.after.is_none()
+            && placement
+                .extension()
+                .is_some_and(|it| it.merging.contains(&scan.keyspace));
+        let short = || is_collection.then(|| self.reading().short_page(scan))?;
         let page = match self.check_scan(wall, placement, scan) {
-            Ok(()) => Err(Stop::from(Work::Page {
-                asker,
-                scan: scan.clone(),
-            })),
+            Ok(()) => short().ok_or_else(|| {
+                Stop::from(Work::Page {
+                    asker,
+                    scan: scan.clone(),
+                })
+            }),
             Err(refusal) => Err(Stop::Refused(refusal)),
         };
         self.answer(asker, None, page)

@@ -19,6 +19,9 @@ use super::uploads::HeldChunks;
 pub(super) const PAGE_BYTES: usize = 1 << 20;
 /// Maximum number of entries in a page.
 pub(super) const PAGE_ENTRIES: u32 = 4096;
+/// The same limits for a page that the node's thread reads.
+const SHORT_ENTRIES: u32 = 48;
+const SHORT_BYTES: u32 = 32 << 10;
 /// Maximum size in bytes of a chunk that the node's thread reads. To copy and check a full one
 /// takes as long as many small requests, even if it is cached.
 const MOST_AT_ONCE: u32 = 512 << 10;
@@ -190,39 +193,55 @@ impl Reading<'_> {
         };
         let limit = scan.limit.clamp(1, PAGE_ENTRIES) as usize;
         let limit_bytes = (scan.limit_bytes as usize).clamp(1, PAGE_BYTES);
-        let mut found = Vec::<(_, Vec<u8>, _)>::new();
+        // The entries whose records are not part of the index get their views afterwards.
+        let (mut entries, mut unread) = (Vec::with_capacity(16), Vec::new());
         let mut hasher = scan.digest_only.then(PageHasher::default);
-        let (mut bytes, mut position) = (0, Position::default());
-        let done = self
-            .store
-            .scan(range, limit, self.wait, &mut |partition, key, entry| {
-                bytes += key.len() + 64 + frame_bytes(entry, scan.want);
-                if bytes > limit_bytes && !found.is_empty() {
-                    return false;
-                }
-                position = position.max(entry.position);
-                if let Some(hasher) = &mut hasher {
-                    hasher.add(key, &entry.register);
-                    // A digest comes with its last entry only.
-                    if let Some(last) = found.last_mut() {
-                        key.clone_into(&mut last.1);
-                        (last.0, last.2) = (partition, *entry);
-                        return true;
-                    }
-                }
-                found.push((partition, key.to_vec(), *entry));
-                true
-            });
-        let done = done.map_err(|error| self.unread(&error))?;
-        let mut entries = Vec::with_capacity(found.len());
-        for (partition, key, entry) in found {
-            let key = valid_key(key)?;
-            let at = KeyRef {
+        let (mut bytes, mut position, mut invalid) = (0, Position::default(), None);
+        let done = self.store.scan(range, limit, self.wait, &mut |visited| {
+            let Visited {
                 partition,
+                key,
+                entry,
+                ..
+            } = *visited;
+            bytes += key.len() + 64 + frame_bytes(entry, scan.want);
+            if bytes > limit_bytes && !entries.is_empty() {
+                return false;
+            }
+            position = position.max(entry.position);
+            if let Some(hasher) = &mut hasher {
+                hasher.add(key, &entry.register);
+                // A digest comes with its last entry only.
+                entries.clear();
+                unread.clear();
+            }
+            let view = inline_view(visited, scan.want).unwrap_or_else(|| {
+                unread.push((entries.len(), *entry));
+                View::absent()
+            });
+            match valid_key(key.to_vec()) {
+                Ok(key) => entries.push(PageEntry {
+                    partition,
+                    key,
+                    view,
+                }),
+                Err(error) => invalid = Some(error),
+            }
+            invalid.is_none()
+        });
+        let done = invalid.map_or_else(|| done.map_err(|error| self.unread(&error)), Err)?;
+        for (place, entry) in unread {
+            let PageEntry {
+                partition,
+                key,
+                view,
+            } = &mut entries[place];
+            let at = KeyRef {
+                partition: *partition,
                 keyspace: scan.keyspace,
                 key: key.as_bytes(),
             };
-            let view = match self.view(at, &entry, scan.want) {
+            *view = match self.view(at, &entry, scan.want) {
                 Err(Unread::Superseded) => {
                     let (view, newer) = self.look(at, scan.want)?;
                     position = position.max(newer);
@@ -230,11 +249,6 @@ impl Reading<'_> {
                 }
                 seen => seen?,
             };
-            entries.push(PageEntry {
-                partition,
-                key,
-                view,
-            });
         }
         let page = ReplicaPage {
             entries,
@@ -242,6 +256,17 @@ impl Reading<'_> {
             digest: hasher.map(PageHasher::finish),
         };
         Ok((page, position))
+    }
+
+    /// Reads a whole map or set if that is cheaper than handing it to another thread.
+    pub(super) fn short_page(&self, scan: &ReplicaScan) -> Option<(PeerReplyBody, Position)> {
+        let short = ReplicaScan {
+            limit: scan.limit.min(SHORT_ENTRIES),
+            limit_bytes: scan.limit_bytes.min(SHORT_BYTES),
+            ..scan.clone()
+        };
+        let (page, position) = self.page(&short).ok().filter(|it| it.0.done)?;
+        Some((PeerReplyBody::Page(page), position))
     }
 
     /// Translates an error of the engine. Marks the partition of a damaged record as suspect,

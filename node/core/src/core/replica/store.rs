@@ -9,7 +9,7 @@ use dunlin_protocol::register::{Change, Held, Register};
 use dunlin_protocol::{ChunkKey, KeyspaceId, Millis, PartitionId, Record};
 use dunlin_storage::{
     Engine, Entry, Found, KeyRef, Place, Prepared, ReadError, ScanRange, Staged, Stored, Updated,
-    Wait, WriteError,
+    Visited, Wait, WriteError,
 };
 
 use super::dropped::Dropped;
@@ -147,7 +147,7 @@ impl Store {
         range: ScanRange<'_>,
         mut limit: usize,
         wait: Wait,
-        visit: &mut dyn FnMut(PartitionId, &[u8], &Entry) -> bool,
+        visit: &mut dyn FnMut(&Visited<'_>) -> bool,
     ) -> Result<bool, ReadError> {
         let mut first = range.first;
         loop {
@@ -163,11 +163,11 @@ impl Store {
                 ..range
             };
             let mut visits = 0;
-            let visit = &mut |partition, key: &[u8], entry: &Entry| {
+            let visit = &mut |visited: &Visited<'_>| {
                 visits += 1;
-                visit(partition, key, entry)
+                visit(visited)
             };
-            let is_done = self.engine.try_scan(part, limit, wait, visit)?;
+            let is_done = self.engine.try_scan_with(part, limit, wait, visit)?;
             limit -= visits;
             match next {
                 Some(next) if is_done && limit > 0 => first = next,

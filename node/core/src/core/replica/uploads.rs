@@ -217,15 +217,19 @@ impl Reading<'_> {
             prefix,
             ..ScanRange::all(upload.keyspace.chunks(), upload.partition, upload.partition)
         };
-        self.store
-            .scan(range, usize::MAX, Wait::Allowed, &mut |_, key, entry| {
+        self.store.scan(
+            range,
+            usize::MAX,
+            Wait::Allowed,
+            &mut |&Visited { key, entry, .. }| {
                 if let Some(held) = entry.register.record
                     && let Some(chunk) = ChunkKey::from_bytes(key)
                 {
                     visit(chunk, held.head.value_len);
                 }
                 true
-            })?;
+            },
+        )?;
         Ok(())
     }
 

@@ -309,6 +309,7 @@ impl ScanFlight {
 
     /// Adds a row for each key that a machine has found.
     pub(super) fn take_items(&mut self, items: Vec<ScanItem>) {
+        self.page.rows.reserve(items.len());
         for item in items {
             let (mut partition, key) = item.place();
             if Key::is_hidden(key.as_bytes(), &self.request.prefix) {

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use dunlin_protocol::message::Unit;
 use dunlin_protocol::register::Change;
 use dunlin_protocol::{Ballot, ChunkKey, Content, KeyspaceId, Millis, PartitionId, Record};
-use dunlin_storage::{FileError, KeyRef, ReadError, ScanRange, Wait, WriteError};
+use dunlin_storage::{FileError, KeyRef, ReadError, ScanRange, Visited, Wait, WriteError};
 
 use crate::core::replica::reading::Reading;
 use crate::core::replica::uploads::{SweepPlace, Upload};
@@ -187,14 +187,18 @@ impl Reading<'_> {
         } = unit;
         let (mut keys, mut named) = (Vec::new(), Vec::new());
         let range = ScanRange::all(keyspace, partition, partition);
-        self.store
-            .scan(range, usize::MAX, Wait::Allowed, &mut |_, key, entry| {
+        self.store.scan(
+            range,
+            usize::MAX,
+            Wait::Allowed,
+            &mut |&Visited { key, entry, .. }| {
                 let pending = entry.register.pending.map(|(_, held)| held);
                 let mut all = entry.register.record.into_iter().chain(pending);
                 let chunked = all.find(|held| held.head.chunked_len.is_some());
                 keys.extend(chunked.map(|held| (key.to_vec(), held.head.stamp)));
                 true
-            })?;
+            },
+        )?;
         for (key, stamp) in &keys {
             for manifest in self.manifests(
                 KeyRef {
