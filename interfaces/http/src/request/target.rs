@@ -1,11 +1,17 @@
 //! `Target`: the keyspace and the key that a path names.
 
 use bytes::Bytes;
+use dunlin_protocol::CollectionKind;
 
+use super::Collection;
 use crate::problem::Problem;
 
-/// Path of the keyspaces.
-const ROOT: &str = "/v1/kv/";
+/// The paths that share the handlers of keys.
+const ROOTS: [(&str, Option<CollectionKind>); 3] = [
+    ("/v1/kv/", None),
+    ("/v1/maps/", Some(CollectionKind::Map)),
+    ("/v1/sets/", Some(CollectionKind::Set)),
+];
 
 /// The keyspace and the key that a path names.
 ///
@@ -14,14 +20,49 @@ const ROOT: &str = "/v1/kv/";
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Target {
     pub(crate) keyspace: String,
-    /// Empty if the path names only a keyspace.
+    pub(crate) collection: Option<Collection>,
+    /// Empty if the path names only a keyspace or a collection. A field has its whole key here.
     pub(crate) key: Bytes,
 }
 
 impl Target {
     /// Reads a path as it stands in the request.
     pub(crate) fn of(path: &str) -> Result<Self, Problem> {
-        Self::below(ROOT, path)
+        let (rest, kind) = strip_root(path).unwrap_or_default();
+        let Some(kind) = kind else {
+            return Self::below("", rest);
+        };
+        let mut parts = rest.splitn(3, '/');
+        let mut target = Self::below("", parts.next().unwrap_or_default())?;
+        let name = percent_decoded(parts.next().unwrap_or_default())?;
+        let collection = target
+            .collection
+            .insert(Collection::new(kind, name.into())?);
+        if let Some(field) = parts.next() {
+            target.key = collection.key(&percent_decoded(field)?)?;
+        }
+        Ok(target)
+    }
+
+    /// Reads a path that ends in `:ACTION`. Returns `None` if it does not.
+    pub(crate) fn with_action(path: &str) -> Result<Option<(Self, String)>, Problem> {
+        let path = path.replace("%3A", ":").replace("%3a", ":");
+        let Some((path, action)) = path.rsplit_once(':') else {
+            return Ok(None);
+        };
+        let action = String::from_utf8_lossy(&percent_decoded(action)?).into_owned();
+        Ok(Some((Self::of(path)?, action)))
+    }
+
+    /// Returns whether [`of`](Self::of) applies to a path.
+    pub(crate) fn is_in(path: &str) -> bool {
+        strip_root(path).is_some()
+    }
+
+    /// Returns whether a path names a single key, field or member.
+    pub(crate) fn is_single(path: &str) -> bool {
+        strip_root(path)
+            .is_some_and(|(rest, kind)| rest.matches('/').count() > usize::from(kind.is_some()))
     }
 
     /// Reads a path in which the keyspace follows `root`.
@@ -32,9 +73,16 @@ impl Target {
             .map_err(|_| Problem::invalid("the name of the keyspace is not UTF-8"))?;
         Ok(Self {
             keyspace,
+            collection: None,
             key: percent_decoded(key)?.into(),
         })
     }
+}
+
+fn strip_root(path: &str) -> Option<(&str, Option<CollectionKind>)> {
+    ROOTS
+        .iter()
+        .find_map(|(root, kind)| Some((path.strip_prefix(root)?, *kind)))
 }
 
 /// Decodes `%41` to `A`, once.

@@ -6,7 +6,7 @@ use utoipa::IntoParams;
 
 use crate::cursor::Cursor;
 use crate::problem::Problem;
-use crate::request::Query;
+use crate::request::{Collection, Query};
 
 /// The parameters that narrow the keys down, besides the prefix.
 #[derive(IntoParams)]
@@ -65,6 +65,24 @@ impl Bounds {
         } else {
             Err(Problem::foreign_cursor())
         }
+    }
+
+    /// Turns bounds on fields into bounds on their keys.
+    pub(super) fn within(mut self, collection: &Collection) -> Result<Self, Problem> {
+        let base = collection.prefix();
+        let after = self.cursor.as_ref().and_then(|it| it.after.as_ref());
+        if after.is_some_and(|it| !it.as_bytes().starts_with(&base)) {
+            return Err(Problem::invalid(
+                "the cursor comes from another map or set: begin without one",
+            ));
+        }
+        self.prefix = [&base[..], &self.prefix].concat().into();
+        for bound in [&mut self.start, &mut self.end] {
+            if !bound.is_empty() {
+                *bound = collection.key(bound)?;
+            }
+        }
+        Ok(self)
     }
 
     /// Returns a scan of these keys.

@@ -1,12 +1,13 @@
 //! The client with which a request reaches its keyspace.
 
-use dunlin_client::Client;
+use dunlin_client::{Client, Status};
 use dunlin_front::authorize;
 use dunlin_protocol::{Right, Rights};
 
 use super::App;
 use crate::keyspace_id;
 use crate::problem::Problem;
+use crate::request::Target;
 
 impl App {
     /// Returns a client for a keyspace, with a session of its own. Fails if somebody with these
@@ -46,10 +47,40 @@ impl App {
         Ok(client)
     }
 
+    /// Like [`keyspace_for_keys`](Self::keyspace_for_keys). A collection needs a merging keyspace.
+    pub(super) async fn client_for(
+        &self,
+        target: &Target,
+        rights: &Rights,
+        needed: Right,
+    ) -> Result<Client, Problem> {
+        let client = self
+            .keyspace_for_keys(&target.keyspace, rights, needed)
+            .await?;
+        Ok(match target.collection {
+            Some(_) => client.requiring_merging(),
+            None => client,
+        })
+    }
+
     /// Returns a pinned client for a name that need not exist. The caller checks the rights.
     pub(super) fn pinned(&self, name: &str) -> Result<Client, Problem> {
         Ok(keyspace_id::pin(
             &self.link.client()?.without_session().in_keyspace(name),
         ))
     }
+}
+
+/// Fails if the keyspace is merging, and so lacks a feature that needs consensus.
+pub(super) async fn refuse_merging(client: &Client, feature: &str) -> Result<(), Problem> {
+    // The cached topology may predate a rename.
+    if client.keyspace_id().is_some_and(|it| client.is_merging(it))
+        && client.is_merging(Box::pin(client.resolve_keyspace()).await?)
+    {
+        let name = client.keyspace();
+        let message =
+            format!("`{name}` is a merging keyspace, which has no {feature}: use another keyspace");
+        return Err(Problem::of(Status::InvalidLevel, message));
+    }
+    Ok(())
 }

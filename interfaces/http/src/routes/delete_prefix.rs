@@ -74,11 +74,24 @@ pub(super) async fn delete_prefix(
     let target = Target::of(head.uri.path())?;
     let (level, limit) = (query.level()?, query.integer::<u32>("limit")?);
     let timeout = query.timeout(app.longest_timeout)?.unwrap_or(TIMEOUT);
-    let (bounds, is_confirmed) = (Bounds::of(&mut query)?, query.consent("confirm")?);
+    let has_empty_prefix = query
+        .clone()
+        .bytes("prefix")
+        .is_some_and(|it| it.is_empty());
+    let (mut bounds, mut is_confirmed) = (Bounds::of(&mut query)?, query.consent("confirm")?);
     query.end()?;
     headers::refuse_conditions(&head.headers, "delete each key with its own condition")?;
     operation_id::refuse(&head.headers)?;
     let limit = limit.unwrap_or(USUAL_DELETED);
+    if let Some(collection) = &target.collection {
+        // A script may have filled it in from a variable that is not set.
+        if has_empty_prefix {
+            return Err(Problem::invalid(
+                "`prefix` is empty: leave it out to delete the whole map or set",
+            ));
+        }
+        (bounds, is_confirmed) = (bounds.within(collection)?, true);
+    }
     check(&bounds, is_confirmed, limit)?;
 
     let deadline = Deadline::after(timeout);
@@ -87,11 +100,13 @@ pub(super) async fn delete_prefix(
     bounds.check_keyspace(&client)?;
     let _reserved = budget.until(deadline).reserve(PAGE_BYTES).await?;
     let pass = Pass::bind(&head.extensions, &client, Right::Write);
-    let deletion = client
-        .delete_prefix(bounds.prefix.clone())
-        .consistency(level);
+    let deletion = match &target.collection {
+        Some(collection) => collection.open(&client).delete(),
+        None => client.delete_prefix(bounds.prefix.clone()),
+    };
     let narrow = |scan| bounds.narrow(scan).limit(limit.into());
     let report = deletion
+        .consistency(level)
         .run_slice(narrow, deadline.left(), &mut WhileAllowed(&pass))
         .await;
     let text = |at: ScanCursor| Cursor::at(at, &client).to_string();

@@ -17,6 +17,7 @@ use crate::id::Id;
 use crate::json::{self, Attribute};
 use crate::line::Line;
 use crate::problem::{Problem, json_line};
+use crate::request::Collection;
 
 /// Maximum size of a value that an item of a request reads.
 pub(super) const VALUE_BYTES: usize = 1 << 20;
@@ -30,6 +31,9 @@ pub(super) struct Item {
     pub(super) op: Option<Op>,
     /// Makes a write of a batch safe to retry, like the parameter of a single write.
     pub(super) write_id: Option<String>,
+    /// The map or set in the request's path.
+    #[serde(skip)]
+    pub(super) collection: Option<Collection>,
     /// The key. Either this field or `key_base64` is required.
     key: Option<String>,
     /// The key in base64.
@@ -224,7 +228,20 @@ impl Item {
     }
 
     pub(super) fn key(&self) -> Result<Bytes, Problem> {
-        json::read("key", self.key.clone(), self.key_base64.clone())
+        self.whole_key(self.key.clone(), self.key_base64.clone())
+    }
+
+    fn take_key(&mut self) -> Result<Bytes, Problem> {
+        let (text, base64) = (self.key.take(), self.key_base64.take());
+        self.whole_key(text, base64)
+    }
+
+    fn whole_key(&self, text: Option<String>, base64: Option<String>) -> Result<Bytes, Problem> {
+        let key = json::read("key", text, base64)?;
+        match &self.collection {
+            Some(collection) => collection.key(&key),
+            None => Ok(key),
+        }
     }
 
     /// Checks an item of a batch.
@@ -233,7 +250,7 @@ impl Item {
             None => Err(Problem::invalid("an item needs an `op`")),
             Some(Op::Get) => {
                 self.check_fields(Op::Get)?;
-                json::read("key", self.key, self.key_base64).map(Task::Get)
+                self.take_key().map(Task::Get)
             }
             Some(op) => self.write(op, client).map(Task::Write),
         }
@@ -273,7 +290,7 @@ impl Item {
     }
 
     /// Returns the write that the fields describe.
-    pub(super) fn write(self, op: Op, client: &Client) -> Result<Write, Problem> {
+    pub(super) fn write(mut self, op: Op, client: &Client) -> Result<Write, Problem> {
         if self.op.is_some() {
             return Err(Problem::invalid("the URL names the operation: omit `op`"));
         }
@@ -285,7 +302,7 @@ impl Item {
             let message = "`ttl` also applies to a new value: omit either it or `ttl_if_new`";
             return Err(Problem::invalid(message));
         }
-        let key = json::read("key", self.key, self.key_base64)?;
+        let key = self.take_key()?;
         let value = match op {
             Op::Put | Op::Append => json::read("value", self.value, self.value_base64)?,
             Op::Check | Op::Get | Op::Delete | Op::Incr | Op::Expire => Bytes::new(),

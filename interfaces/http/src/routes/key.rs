@@ -124,7 +124,7 @@ pub(super) async fn get(
     let deadline = Deadline::after(timeout);
     // Like the cluster itself, this takes a question for an outcome as a write.
     let needed = asked.map_or(Right::Read, |_| Right::Write);
-    let client = app.keyspace_for_keys(&target.keyspace, &rights, needed);
+    let client = app.client_for(&target, &rights, needed);
     let client = session::enter(&head.extensions, deadline.bound(client).await??);
     Pass::bind(&head.extensions, &client, needed);
     if let Some(op_id) = asked {
@@ -214,9 +214,9 @@ pub(super) async fn put(
         return Err(Problem::invalid(message));
     }
     let target = Target::of(head.uri.path())?;
-    let mut plan = Plan::of(&app, target.key, &head, query)?;
+    let mut plan = Plan::of(&app, target.key.clone(), &head, query)?;
     let attributes = attributes::of(&head.headers)?;
-    let client = app.keyspace_for_keys(&target.keyspace, &rights, Right::Write);
+    let client = app.client_for(&target, &rights, Right::Write);
     let client = session::enter(&head.extensions, plan.deadline.bound(client).await??);
     let pass = Pass::bind(&head.extensions, &client, Right::Write);
     let len = announced_len(&head.headers);
@@ -315,8 +315,13 @@ pub(super) async fn delete(
 ) -> Result<Response, Problem> {
     let (head, _) = request.into_parts();
     let target = Target::of(head.uri.path())?;
-    let plan = Plan::of(&app, target.key, &head, Query::of(head.uri.query())?)?;
-    let client = app.keyspace_for_keys(&target.keyspace, &rights, Right::Write);
+    let plan = Plan::of(
+        &app,
+        target.key.clone(),
+        &head,
+        Query::of(head.uri.query())?,
+    )?;
+    let client = app.client_for(&target, &rights, Right::Write);
     let client = session::enter(&head.extensions, plan.deadline.bound(client).await??);
     let (write, mut receipt) = (client.delete(&plan.key), None);
     let done = plan.carry_out(&client, write, &mut receipt).await;

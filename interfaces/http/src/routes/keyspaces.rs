@@ -10,7 +10,8 @@ use axum::http::HeaderValue;
 use axum::http::request::Parts;
 use axum::response::Response;
 use dunlin_client::{
-    Consistency, KeyPrefix, KeyspaceSettings, KeyspaceStatus, RegionSettings, Serial, Setting,
+    Client, Consistency, KeyPrefix, KeyspaceSettings, KeyspaceStatus, RegionSettings, Serial,
+    Setting,
 };
 use dunlin_front::Budget;
 use dunlin_protocol::availability::shortfalls;
@@ -84,6 +85,9 @@ pub(super) struct Settings {
     /// keys again. Default: `0`, which means three hours.
     #[serde(default, deserialize_with = "field::text")]
     keep_deleted: Option<String>,
+    /// With `true`, the keyspace holds maps and sets, which every region can update in isolation.
+    /// Implies `serial` off and the default levels `local-quorum`. Cannot be changed later.
+    merging: Option<bool>,
 }
 
 #[derive(Deserialize)]
@@ -143,6 +147,8 @@ struct Keyspace {
     max_bytes: u64,
     /// Tombstone retention in milliseconds. 0 means the standard three hours.
     keep_deleted_millis: u64,
+    /// Whether it holds maps and sets instead of plain keys.
+    merging: bool,
     /// Number of keys with a value. Expired values count until they are replaced. `null` if a live
     /// node has not answered.
     keys: Option<u64>,
@@ -151,7 +157,13 @@ struct Keyspace {
 }
 
 impl Settings {
-    fn check(self) -> Result<KeyspaceSettings, Problem> {
+    fn check(self, client: &Client) -> Result<KeyspaceSettings, Problem> {
+        let is_merging = client.keyspace_id().is_some_and(|it| client.is_merging(it));
+        if is_merging && self.merging == Some(false) {
+            return Err(Problem::invalid(
+                "this keyspace is merging, which is permanent: create another one",
+            ));
+        }
         let kept = self.keep_deleted.as_deref().map(parse_duration_or_zero);
         let wrong = |error| Problem::invalid(format!("`keep_deleted` {error}"));
         let kept = kept.transpose().map_err(wrong)?;
@@ -188,11 +200,15 @@ impl Settings {
             regional = regional.replicas_in(region, replicas);
         }
         let basic: Vec<_> = settings.into_iter().flatten().collect();
-        Ok(KeyspaceSettings::new(&basic)
+        let settings = KeyspaceSettings::new(&basic)
             .regions(regional)
             .read_level(level("read_level", self.read_level)?)
             .write_level(level("write_level", self.write_level)?)
-            .keep_deleted(kept))
+            .keep_deleted(kept);
+        Ok(match self.merging {
+            Some(true) => settings.merging(),
+            _ => settings,
+        })
     }
 }
 
@@ -218,6 +234,7 @@ impl From<KeyspaceStatus> for Keyspace {
             max_keys: keyspace.max_keys,
             max_bytes: keyspace.max_bytes,
             keep_deleted_millis: status.keep_deleted.unwrap_or_default().as_millis() as u64,
+            merging: status.is_merging,
             keys: status.size.map(|size| size.keys),
             bytes: status.size.map(|size| size.bytes),
         }
@@ -318,7 +335,7 @@ pub(super) async fn create(
         if keyspace_id::wanted().is_some() {
             read_within(limit, client.resolve_keyspace()).await??;
         }
-        let settings = settings.check()?;
+        let settings = settings.check(&client)?;
         change_within(limit, client.create_keyspace_with(&name, &settings)).await??;
         Ok(())
     };
@@ -365,11 +382,11 @@ pub(super) async fn alter(
         let receiving = receive_json::<Settings>(&app, &budget, &head.headers, body, SETTINGS_LEN);
         let (settings, body, _reserved) = receiving.await?;
         entry.describe(&body);
-        let settings = settings.check()?;
+        let client = app.pinned(&name)?;
+        let settings = settings.check(&client)?;
         if !settings.is_own() {
             rights.check("*", Right::Admin)?;
         }
-        let client = app.pinned(&name)?;
         change_within(limit, client.alter_keyspace_with(&name, &settings)).await??;
         Ok(())
     };

@@ -128,6 +128,9 @@ async fn admit<T: DeserializeOwned>(
     let client = deadline
         .bound(app.keyspace(keyspace, rights, Right::Write))
         .await??;
+    deadline
+        .bound(super::clients::refuse_merging(&client, "locks"))
+        .await??;
     let pass = Pass::bind(&head.extensions, &client, Right::Write);
     let bounded = budget.until(deadline);
     let receiving = receive_json(app, &bounded, &head.headers, body, MAX_BODY_LEN);

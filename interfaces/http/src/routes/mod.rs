@@ -102,16 +102,22 @@ pub(crate) fn router(front: Front) -> Router {
         .put(key::put)
         .post(key::put)
         .delete(key::delete);
-    Router::new()
-        .route("/v1/kv/{keyspace}/{*key}", key.clone())
-        // Without a key, it says what is wrong.
-        .route("/v1/kv/{keyspace}/", key)
-        .route(
-            "/v1/kv/{keyspace}",
-            get(scan::list)
-                .post(post::post)
-                .delete(delete_prefix::delete_prefix),
-        )
+    let keys = get(scan::list)
+        .post(post::post)
+        .delete(delete_prefix::delete_prefix);
+    let mut router = Router::new();
+    for base in [
+        "/v1/kv/{keyspace}",
+        "/v1/maps/{keyspace}/{name}",
+        "/v1/sets/{keyspace}/{name}",
+    ] {
+        router = router
+            .route(&format!("{base}/{{*key}}"), key.clone())
+            // Without a key, it says what is wrong.
+            .route(&format!("{base}/"), key.clone())
+            .route(base, keys.clone());
+    }
+    router
         .route(
             "/v1/transactions/{keyspace}",
             get(transact::transaction_outcome),

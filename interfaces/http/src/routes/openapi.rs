@@ -262,6 +262,8 @@ pub(super) enum NotWritten {
 pub(super) async fn document() -> Response {
     let mut document = json!(Document::openapi());
     complete(&mut document);
+    add_collection(&mut document["paths"], "map", "field");
+    add_collection(&mut document["paths"], "set", "member");
     json_response(&document)
 }
 
@@ -303,5 +305,57 @@ fn complete(document: &mut Value) {
         key["get"]["responses"][status]["content"] =
             json!({"*/*": bytes, "application/json": {"schema": {}}});
         key["head"]["responses"][status]["content"] = json!({});
+    }
+}
+
+/// Derives the paths of maps or sets from those of keys, whose handlers they share.
+fn add_collection(paths: &mut Value, kind: &str, part: &str) {
+    const INAPPLICABLE: [&str; 3] = ["key", "confirm", "outcome"];
+    let segment = |name: &str| {
+        let schema = json!({"type": "string", "minLength": 1});
+        json!({"name": name, "in": "path", "required": true, "schema": schema})
+    };
+    for (rest, method, summary) in [
+        ("/{key}", "get", "Reads a PART"),
+        ("/{key}", "head", "Checks for a PART"),
+        ("/{key}", "put", "Stores a PART"),
+        (
+            "/{key}",
+            "post",
+            "Stores, without resends by proxies, a PART",
+        ),
+        ("/{key}", "delete", "Removes a PART"),
+        ("", "get", "Lists the PARTs"),
+        ("", "delete", "Removes the PARTs"),
+        (":batch", "post", "Reads and writes many PARTs"),
+        (":{op}", "post", "Puts or deletes a PART"),
+    ] {
+        let model = format!("/v1/kv/{{keyspace}}{rest}");
+        let mut it = paths[&model][method].clone();
+        let id = it["operationId"].as_str().unwrap_or_default();
+        it["operationId"] = format!("{kind}_{id}").into();
+        it["tags"] = json!(["Maps and sets"]);
+        it["summary"] = format!("{} of a {kind}", summary.replace("PART", part)).into();
+        it["description"] = format!(
+            "Like `{model}`, with {part}s as keys. It needs a merging keyspace, where writes have no \
+             conditions. A field has at most 256 KiB, and a member has no value."
+        ).into();
+        if let Value::Array(parameters) = &mut it["parameters"] {
+            parameters.retain(|it| INAPPLICABLE.iter().all(|name| it["name"] != *name));
+            for prefix in parameters.iter_mut().filter(|it| it["name"] == "prefix") {
+                prefix["required"] = false.into();
+            }
+            parameters.insert(1, segment("name"));
+            if rest == "/{key}" {
+                parameters.insert(2, segment(part));
+            }
+        }
+        if rest == "/{key}"
+            && let Some(body) = it.get_mut("requestBody")
+        {
+            (body["description"], body["required"]) = ("The value".into(), false.into());
+        }
+        let rest = rest.replace("key", part);
+        paths[format!("/v1/{kind}s/{{keyspace}}/{{name}}{rest}")][method] = it;
     }
 }

@@ -54,22 +54,28 @@ pub(super) async fn post(
     Extension(budget): Extension<Budget>,
     request: Request,
 ) -> Result<Response, Problem> {
-    let target = Target::of(request.uri().path())?;
-    let Some((keyspace, action)) = target.keyspace.rsplit_once(':') else {
+    let Some((target, action)) = Target::with_action(request.uri().path())? else {
         let message = "POST needs an action after the keyspace: `:batch`, `:put`, `:delete`, \
                        `:incr`, `:append`, `:expire` or `:transact`";
         return Err(Problem::http(StatusCode::METHOD_NOT_ALLOWED, message));
     };
-    match action {
-        "batch" => batch(app, &budget, keyspace, &rights, request).await,
+    match &*action {
+        "batch" => batch(app, &budget, &target, &rights, request).await,
+        "transact" if target.collection.is_some() => Err(Problem::invalid(
+            "maps and sets have no transactions: use `:batch`",
+        )),
         "transact" => {
             Box::pin(super::transact::transact(
-                app, &budget, keyspace, &rights, request,
+                app,
+                &budget,
+                &target.keyspace,
+                &rights,
+                request,
             ))
             .await
         }
         name => match Op::of_write(name) {
-            Some(op) => write(app, &budget, keyspace, &rights, op, request).await,
+            Some(op) => write(app, &budget, &target, &rights, op, request).await,
             None => Err(unknown(request).await),
         },
     }
@@ -108,7 +114,7 @@ pub(super) async fn post(
 pub(super) async fn batch(
     app: App,
     budget: &Budget,
-    keyspace: &str,
+    target: &Target,
     rights: &Rights,
     request: Request,
 ) -> Result<Response, Problem> {
@@ -123,14 +129,17 @@ pub(super) async fn batch(
     headers::refuse_conditions(&head.headers, IN_THE_BODY)?;
     let op_id = operation_id::of(&head.headers)?;
     let mut deadline = Deadline::after(timeout.unwrap_or(TIMEOUT));
-    let client = app.keyspace_for_keys(keyspace, rights, Right::Read);
+    let client = app.client_for(target, rights, Right::Read);
     let client = session::enter(&head.extensions, deadline.bound(client).await??);
     let pass = Pass::bind(&head.extensions, &client, Right::Read);
     let bounded = budget.until(deadline);
     let receiving = receive_json(&app, &bounded, &head.headers, body, BATCH_LEN);
-    let (batch, _, parsed): (Batch, _, _) = deadline.suspend(receiving).await?;
+    let (mut batch, _, parsed): (Batch, _, _) = deadline.suspend(receiving).await?;
+    for item in &mut batch.items {
+        item.collection.clone_from(&target.collection);
+    }
     if batch.has_writes() {
-        rights.check(keyspace, Right::Write)?;
+        rights.check(&target.keyspace, Right::Write)?;
         pass.require(Right::Write);
         if let Some((op_id, now)) = op_id.zip(client.cluster_time()) {
             operation_id::check(op_id, now)?;
@@ -148,7 +157,7 @@ pub(super) async fn batch(
         // A retry pins the client to the renamed keyspace, but needs only the right to this name.
         Pass::bind(
             &head.extensions,
-            &client.in_keyspace(keyspace),
+            &client.in_keyspace(&target.keyspace),
             Right::Write,
         );
     }
@@ -198,7 +207,7 @@ pub(super) async fn batch(
 pub(super) async fn write(
     app: App,
     budget: &Budget,
-    keyspace: &str,
+    target: &Target,
     rights: &Rights,
     op: Op,
     request: Request,
@@ -211,12 +220,13 @@ pub(super) async fn write(
     query.end()?;
     headers::refuse_conditions(&head.headers, IN_THE_BODY)?;
     let mut deadline = Deadline::after(timeout);
-    let client = app.keyspace_for_keys(keyspace, rights, Right::Write);
+    let client = app.client_for(target, rights, Right::Write);
     let client = session::enter(&head.extensions, deadline.bound(client).await??);
     Pass::bind(&head.extensions, &client, Right::Write);
     let bounded = budget.until(deadline);
     let receiving = receive_json(&app, &bounded, &head.headers, body, WRITE_LEN);
-    let (item, _, _parsed): (Item, _, _) = deadline.suspend(receiving).await?;
+    let (mut item, _, _parsed): (Item, _, _) = deadline.suspend(receiving).await?;
+    item.collection.clone_from(&target.collection);
     let reserved = budget.until(deadline).reserve_more(item.memory()).await?;
     let mut write = item.write(op, &client)?.consistency(level);
     if let Some(id) = id {

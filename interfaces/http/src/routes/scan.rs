@@ -167,7 +167,10 @@ pub(super) async fn list(
     let client = session::enter(request.extensions(), client);
     let pass = Pass::bind(request.extensions(), &client, Right::Read);
     bounds.check_keyspace(&client)?;
-    let mut scan = bounds.scan(&client).consistency(level);
+    let all = target
+        .collection
+        .map_or_else(|| client.scan(), |it| it.open(&client).items());
+    let mut scan = bounds.narrow(all).consistency(level);
     match request.headers().get(FOR_DELETE).map(HeaderValue::as_bytes) {
         None | Some(b"false") => {}
         Some(b"true") => scan = scan.before_writes(),

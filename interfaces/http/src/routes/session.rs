@@ -5,6 +5,7 @@ use axum::response::Response;
 
 use super::App;
 use crate::problem::Problem;
+use crate::request::Target;
 use crate::request::session::Session;
 
 /// Marks an answer whose headers leave before its reads and writes are done. A token there would
@@ -15,7 +16,7 @@ pub(super) struct TokenInBody;
 /// Gives a request its session, if it wants one.
 pub(super) fn begin(app: &App, request: &mut Request) -> Result<Option<Session>, Problem> {
     let (uri, headers) = (request.uri(), request.headers());
-    if !uri.path().starts_with("/v1/kv/") || !Session::is_wanted(headers, uri.query()) {
+    if !Target::is_in(uri.path()) || !Session::is_wanted(headers, uri.query()) {
         return Ok(None);
     }
     let session = Session::resume(&app.link.client()?, headers)?;

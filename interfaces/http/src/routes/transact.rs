@@ -98,6 +98,12 @@ pub(super) async fn transact(
     let bounded = budget.until(deadline);
     let receiving = receive_json(&app, &bounded, &head.headers, body, BATCH_LEN);
     let (Transaction { items }, _, _parsed) = deadline.suspend(receiving).await?;
+    // A retry may belong to a former keyspace of the name.
+    if !client.has_former_keyspace() {
+        deadline
+            .bound(super::clients::refuse_merging(&client, "transactions"))
+            .await??;
+    }
     let gets = items.iter().filter(|it| it.op == Some(Op::Get)).count();
     // A check claims its key like a write.
     let writes = gets < items.len();

@@ -7,7 +7,7 @@ use tokio::time::timeout;
 
 use super::App;
 use crate::problem::Problem;
-use crate::request::headers;
+use crate::request::{Target, headers};
 
 /// What some libraries send in place of no body.
 const EMPTY: [&[u8]; 5] = [b"", b"{}", b"[]", b"\"\"", b"null"];
@@ -22,8 +22,7 @@ fn is_empty(body: &[u8]) -> bool {
 /// Checks the headers of every request, and that reads and deletes have no body.
 pub(super) async fn refuse(app: &App, request: &mut Request) -> Result<(), Problem> {
     let method = request.method().clone();
-    let key_path = request.uri().path().strip_prefix("/v1/kv/");
-    if method == Method::POST && key_path.is_some_and(|it| it.contains('/')) {
+    if method == Method::POST && Target::is_single(request.uri().path()) {
         headers::refuse_browser(request.headers())?;
         headers::check(&Method::PUT, request.headers())?;
     } else {

@@ -20,7 +20,7 @@ use super::openapi::{KeyPath, KeyspacePath, NoKeyspace, Refused};
 use super::{App, TIMEOUT};
 use crate::problem::Problem;
 use crate::request::headers::LAST_EVENT_ID;
-use crate::request::{Query, Target};
+use crate::request::{Collection, Query, Target};
 
 const ROOT: &str = "/v1/watch/";
 const MIN_HEARTBEAT: Duration = Duration::from_millis(500);
@@ -112,6 +112,8 @@ pub(super) async fn key(
     params(
         KeyspacePath,
         ("prefix" = Option<String>, Query, description = "The prefix. Default: all keys"),
+        ("map" = Option<String>, Query, description = "Watches the fields of this map instead"),
+        ("set" = Option<String>, Query, description = "Watches the members of this set instead"),
         Watching,
         Resuming,
     ),
@@ -140,12 +142,18 @@ async fn answer(
     is_of_key: bool,
 ) -> Result<Response, Problem> {
     let mut query = Query::of(request.uri().query())?;
-    let Target { keyspace, key } = Target::below(ROOT, request.uri().path())?;
+    let Target { keyspace, key, .. } = Target::below(ROOT, request.uri().path())?;
     let wanted = if is_of_key {
         Key::new(key).map_err(Error::from)?.to_bytes()
     } else {
         query.bytes("prefix").unwrap_or_default()
     };
+    let collection = Collection::of(&mut query)?;
+    if collection.is_some() && !wanted.is_empty() {
+        return Err(Problem::invalid(
+            "the watch of a map or set takes no key and no `prefix`",
+        ));
+    }
     let (is_initial, keys_only) = (query.flag("initial")?, query.flag("keys_only")?);
     let resumed = query.parsed::<ChangeToken>("resume")?;
     let resumed = last_event_id(request.headers())?.or(resumed);
@@ -168,7 +176,9 @@ async fn answer(
     let client = deadline.bound(client).await??;
     let pass = Pass::bind(request.extensions(), &client, Right::Read);
     let place = budget.reserve_watch()?;
-    let mut watch = if is_of_key {
+    let mut watch = if let Some(collection) = collection {
+        collection.open(&client).watch()
+    } else if is_of_key {
         client.watch(wanted)
     } else {
         client.watch_prefix(wanted)

@@ -247,3 +247,30 @@ fn nobody_gets_in_before_the_tokens_are_known() {
     let refused = send(&mut http, "dunlin.a.0", get).expect(503);
     assert_eq!(refused.json()["code"], "NOT_READY");
 }
+
+#[tokio::test]
+async fn maps_need_the_rights_of_their_keyspace() {
+    let setup = Setup::with(closed());
+    let client = setup.cluster.client().await.expect("it answers");
+    let merging = dunlin_client::KeyspaceSettings::new(&[]).merging();
+    client
+        .create_keyspace_with("shop", &merging)
+        .await
+        .expect("created");
+    let mut tokens = Tokens::default();
+    let reader = token(
+        &mut tokens,
+        "reader",
+        Rights::default().with("shop", Right::Read),
+    );
+    store(&client, &tokens).await;
+    for (method, path, status) in [
+        ("GET", "/v1/maps/shop/a", 200),
+        ("GET", "/v1/maps/default/shop", 403),
+        ("PUT", "/v1/sets/shop/a/b", 403),
+        ("DELETE", "/v1/maps/shop/a/b", 403),
+        ("DELETE", "/v1/maps/shop/a", 403),
+    ] {
+        send(&mut setup.connect(), &reader, (method, path, &[], b"")).expect(status);
+    }
+}

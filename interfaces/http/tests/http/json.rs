@@ -322,6 +322,8 @@ fn the_interface_describes_itself_and_its_cluster() {
         ("/v1/kv/{keyspace}:{op}", &["post"]),
         ("/v1/kv/{keyspace}:transact", &["post"]),
         ("/v1/transactions/{keyspace}", &["get"]),
+        ("/v1/maps/{keyspace}/{name}/{field}", &["get", "put"]),
+        ("/v1/sets/{keyspace}/{name}", &["get", "delete"]),
         ("/v1/cluster", &["get"]),
         ("/healthz", &["get"]),
         ("/readyz", &["get"]),

@@ -30,7 +30,8 @@ fn keyspaces_come_and_go() {
         "ttl_millis": 0, "max_value_bytes": 0, "max_requests": 0, "max_keys": 0, "max_bytes": 0,
         "keys": 1, "bytes": 2, "partition_by": null, "partition_depth": null,
         "regions": {}, "serial": "global", "keep_deleted_millis": 86_400_000, "survive": null,
-        "survives": "no node failure", "region_outages": {"sim": "unavailable"}, "failover": null
+        "survives": "no node failure", "region_outages": {"sim": "unavailable"}, "failover": null,
+        "merging": false
     });
     assert_eq!(keyspaces[2], expected);
 

@@ -12,6 +12,7 @@ mod json;
 mod keys;
 mod keyspaces;
 mod limits;
+mod merging;
 mod metrics;
 mod nginx;
 mod ranges;

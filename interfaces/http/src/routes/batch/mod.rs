@@ -44,7 +44,7 @@ pub(super) struct Batch {
     /// At most 1,000 items.
     #[schema(max_items = 1000)]
     #[serde(deserialize_with = "read_items")]
-    items: Vec<Item>,
+    pub(super) items: Vec<Item>,
 }
 
 fn read_items<'de, D: Deserializer<'de>>(from: D) -> Result<Vec<Item>, D::Error> {
