@@ -13,7 +13,7 @@ import pytest
 
 from languages import Language
 
-_BINARY = {"key", "value", "prefix", "start", "end", "if_value"}
+_BINARY = {"key", "value", "prefix", "start", "end", "if_value", "map", "set"}
 
 
 def command(op: str, **fields: Any) -> dict[str, Any]:

@@ -12,9 +12,9 @@ _numbers = itertools.count(1)
 class Keyspace:
     """Creates an empty keyspace. Its writes are plain, and have no id."""
 
-    def __init__(self, http: httpx.Client) -> None:
+    def __init__(self, http: httpx.Client, **settings: Any) -> None:
         self._http, self.name = http, f"test-{next(_numbers)}"
-        self._call("PUT", f"keyspaces/{self.name}")
+        self._call("PUT", f"keyspaces/{self.name}", json=settings)
 
     def alter(self, **settings: Any) -> None:
         self._call("PATCH", f"keyspaces/{self.name}", json=settings)

@@ -12,7 +12,7 @@ from dunlin import AsyncClient, AsyncLock, AsyncWatch, DunlinError, Entry, Writt
 
 Fields = dict[str, Any]
 
-_WRITES = {"put", "delete", "expire", "incr", "append", "update", "upload"}
+_WRITES = {"put", "delete", "expire", "incr", "append", "update", "upload", "add", "remove"}
 
 
 def _parse(fields: Fields) -> Fields:
@@ -20,7 +20,7 @@ def _parse(fields: Fields) -> Fields:
     if "op" not in fields:
         return fields
     for name, it in fields.items():
-        if name in ("key", "value", "prefix", "start", "end", "if_value"):
+        if name in ("key", "value", "prefix", "start", "end", "if_value", "map", "set"):
             fields[name] = b64decode(it)
         elif name in ("by", "min", "max"):
             fields[name] = int(it)
@@ -145,6 +145,8 @@ class Interpreter:
         db = self._sessions[command["session"]] if "session" in command else self._client
         assert db, "the first command must be `connect`"
         db = db.with_options(**_pick(command, "keyspace", "level", "timeout"))
+        if "map" in command or "set" in command:
+            return await self._run_in_collection(db, command)
         arguments = _arguments(command)
         match command["op"]:
             case "get":
@@ -174,6 +176,23 @@ class Interpreter:
             case _:
                 return await self._run_named(db, command["name"], command)
         return None
+
+    async def _run_in_collection(self, db: AsyncClient, command: Fields) -> object:
+        it = db.map(command["map"]) if "map" in command else db.set(command["set"])
+        positional = _pick(command, "key", "value").values()
+        options = _pick(command, "ttl", "start", "limit", "initial")
+        call = getattr(it, command["op"])(*positional, **options)
+        match command["op"]:
+            case "get":
+                return None if (value := await call) is None else {"value": _base64(value)}
+            case "items" if "set" in command:
+                return [{"key": _base64(member)} async for member in call]
+            case "items":
+                return [{"key": _base64(key), "value": _base64(value)} async for key, value in call]
+            case "watch":
+                self._watches[command["name"]] = await call.__aenter__()
+                return None
+        return await call
 
     async def _run_named(self, db: AsyncClient, name: str, command: Fields) -> object:
         match command["op"]:

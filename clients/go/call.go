@@ -45,6 +45,9 @@ func (k *call) run(attempt func(*call) *failure) error {
 	if k.client.keyspace == "" || k.client.timeout <= 0 {
 		return ErrInvalidArgument.with("a client needs a keyspace name and a positive timeout")
 	}
+	if k.client.kind != "" && k.client.name == "" {
+		return ErrInvalidArgument.with("the name of a %s must not be empty", k.client.kind)
+	}
 	if s := k.client.session; s != nil {
 		if !s.enter(k.ctx, k.deadline) {
 			return k.giveUp()

@@ -41,6 +41,8 @@ type Client struct {
 	level    Level
 	timeout  time.Duration
 	session  *session
+	// The map or set whose items are the keys, if any.
+	kind, name string
 }
 
 // cluster is the state that all views share.

@@ -47,7 +47,11 @@ func (c *Client) request(method, route, suffix string) *request {
 
 // kvRequest returns a request with the client's level and session.
 func (c *Client) kvRequest(method, suffix string) *request {
-	r := c.request(method, "kv", suffix)
+	route := "kv"
+	if c.kind != "" {
+		route, suffix = c.kind+"s", "/"+escape(c.name)+suffix
+	}
+	r := c.request(method, route, suffix)
 	if r.session = c.session; r.session != nil {
 		r.set("consistency", "session")
 	}

@@ -48,17 +48,22 @@ func (p page) valid() bool { return p.Entries != nil }
 // timeout. A scan is not a snapshot.
 func (c *Client) Scan(ctx context.Context, options ScanOptions) iter.Seq2[Entry, error] {
 	return func(yield func(Entry, error) bool) {
-		if err := c.scan(ctx, options, yield); err != nil {
+		if err := c.scan(ctx, options, false, yield); err != nil {
 			yield(Entry{}, err)
 		}
 	}
 }
 
-func (c *Client) scan(ctx context.Context, o ScanOptions, yield func(Entry, error) bool) error {
+func (c *Client) scan(
+	ctx context.Context, o ScanOptions, forDelete bool, yield func(Entry, error) bool,
+) error {
 	if o.Limit < 0 {
 		return ErrInvalidArgument.with("the limit is negative: use 0 for all keys")
 	}
 	r := c.kvRequest(http.MethodGet, "")
+	if forDelete {
+		r.header.Set("Dunlin-For-Delete", "true")
+	}
 	r.set("prefix", o.Prefix)
 	r.set("start", o.Start)
 	r.set("end", o.End)

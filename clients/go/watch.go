@@ -67,6 +67,7 @@ func (c *Client) Watch(ctx context.Context, options WatchOptions) (*Watch, error
 		}
 		r.path += "/" + escape(options.Key)
 	}
+	r.set(c.kind, c.name)
 	r.set("prefix", options.Prefix)
 	r.set("resume", options.Resume)
 	r.set("initial", strconv.FormatBool(options.Initial))

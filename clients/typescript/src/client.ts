@@ -1,5 +1,6 @@
 import { batch, type BatchItem, type BatchResult } from "./batch.js";
-import { keyBytes, PRINTABLE } from "./encoding.js";
+import { MergingMap, MergingSet } from "./collections.js";
+import { bytes, keyBytes, PRINTABLE } from "./encoding.js";
 import { invalid } from "./errors.js";
 import { Call } from "./link/call.js";
 import { Link, type Scope, type SessionState } from "./link/link.js";
@@ -168,6 +169,25 @@ export class Keyspace {
   /** Acquires a lock, or returns `null` if it is still taken after `wait`. */
   lock(name: string, options: LockOptions = {}): Promise<Lock | null> {
     return acquire(this.#scope, name, options);
+  }
+
+  /** Returns the map with this name. It needs a merging keyspace. */
+  map(name: Bytes): MergingMap {
+    return new MergingMap(...this.#collection("map", name));
+  }
+
+  /** Returns the set with this name. It needs a merging keyspace. */
+  set(name: Bytes): MergingSet {
+    // In plain JavaScript, `set(key, value)` would otherwise do nothing, silently.
+    if (arguments.length > 1) throw invalid("`set` returns a set: store a value with `put`");
+    return new MergingSet(...this.#collection("set", name));
+  }
+
+  #collection(kind: "map" | "set", given: Bytes): [Scope, Keyspace] {
+    const name = Buffer.from(bytes("name", given));
+    if (name.length === 0) throw invalid(`the name of a ${kind} must not be empty`);
+    const scope = { ...this.#scope, collection: { kind, name } };
+    return [scope, new Keyspace(scope)];
   }
 
   #write(item: Write, options: LevelOptions): Promise<Written> {

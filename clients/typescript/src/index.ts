@@ -1,5 +1,6 @@
 export type { BatchItem, BatchResult } from "./batch.js";
 export { Client, type Keyspace, type Session } from "./client.js";
+export type { ItemOptions, MergingMap, MergingSet } from "./collections.js";
 export { DunlinError, hasCode } from "./errors.js";
 export type { Lock, LockOptions } from "./lock.js";
 export type { Download } from "./read.js";

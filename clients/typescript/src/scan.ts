@@ -25,10 +25,14 @@ interface Page {
   cursor?: string;
 }
 
-const PAGE_KEYS = 1000;
+export const PAGE_KEYS = 1000;
 const MAX_PAGE_BYTES = 64 << 20;
 
-export async function* scan(scope: Scope, options: ScanOptions): AsyncGenerator<Entry, void> {
+export async function* scan(
+  scope: Scope,
+  options: ScanOptions,
+  headers?: Record<string, string>,
+): AsyncGenerator<Entry, void> {
   if (options instanceof Uint8Array) throw invalid("pass a prefix as `scan({ prefix })`");
   let left = options.limit ?? Infinity;
   if (left < 0 || Math.floor(left) !== left) {
@@ -42,7 +46,7 @@ export async function* scan(scope: Scope, options: ScanOptions): AsyncGenerator<
   if (options.end?.length === 0) return;
   while (left > 0) {
     query.limit = Math.min(left, PAGE_KEYS);
-    const page = await Call.run(scope, options, (call) => fetchPage(call, query));
+    const page = await Call.run(scope, options, (call) => fetchPage(call, query, headers));
     for (const json of page.entries) {
       const interruption = scope.link.interruption(options.signal);
       if (interruption) throw interruption;
@@ -58,8 +62,8 @@ export async function* scan(scope: Scope, options: ScanOptions): AsyncGenerator<
   }
 }
 
-function fetchPage(call: Call, range: Query): Promise<Page> {
+function fetchPage(call: Call, range: Query, headers?: Record<string, string>): Promise<Page> {
   const [path, query] = [call.path("kv"), { ...range, consistency: call.level }];
   const read = (response: Response) => response.json<Page>("entries", MAX_PAGE_BYTES);
-  return call.retry((node) => call.send(node, { method: "GET", path, query }, read));
+  return call.retry((node) => call.send(node, { method: "GET", path, query, headers }, read));
 }

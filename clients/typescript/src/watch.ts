@@ -57,11 +57,11 @@ export class Watch implements AsyncIterable<Change> {
   }
 
   /** @internal */
-  static async start({ link, keyspace }: Scope, options: WatchOptions): Promise<Watch> {
+  static async start(scope: Scope, options: WatchOptions): Promise<Watch> {
     if ((options.key === undefined) === (options.prefix === undefined)) {
       throw invalid('a watch needs either { key } or { prefix }. The prefix "" matches all keys');
     }
-    const watch = new Watch({ link, keyspace }, options);
+    const watch = new Watch({ ...scope, session: undefined }, options);
     try {
       watch.#changes = watch.#follow(await watch.#connect());
       return watch;
@@ -97,7 +97,9 @@ export class Watch implements AsyncIterable<Change> {
     const { key, prefix, initial, keysOnly } = this.#options;
     const call = this.#call();
     const path = call.path("watch", key === undefined ? key : keyBytes(key));
+    const { collection } = this.#scope;
     const query = {
+      ...(collection && { [collection.kind]: collection.name }),
       prefix: prefix === undefined ? prefix : bytes("prefix", prefix),
       initial,
       keys_only: keysOnly,

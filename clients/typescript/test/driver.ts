@@ -8,7 +8,7 @@ import type { BatchItem, BatchResult, Entry, Level, Lock, Session, Watch } from 
 
 type Text =
   "key" | "value" | "prefix" | "start" | "end" | "if_version" | "if_value" | "by" | "min" | "max";
-type Setting = "keyspace" | "session" | "token" | "ca" | "cert" | "cert_key";
+type Setting = "keyspace" | "map" | "set" | "session" | "token" | "ca" | "cert" | "cert_key";
 type Count = "timeout" | "cancel_after" | "ttl" | "limit" | "lease" | "wait";
 type Flag = "if_absent" | "if_present" | "keep_ttl" | "reverse" | "keys_only" | "initial";
 
@@ -112,13 +112,29 @@ async function run(command: Command): Promise<unknown> {
   const options = { level, timeout, signal, ...writeOptions(command) };
   const [key, value] = [decode(command.key) ?? "", decode(command.value) ?? Buffer.alloc(0)];
   const [prefix, start, end] = [command.prefix, command.start, command.end].map(decode);
+  const [mapName, setName] = [command.map, command.set].map(decode);
+  const [map, set] = [mapName && db.map(mapName), setName && db.set(setName)];
+  const collection = map ?? set;
   switch (op) {
+    case "add":
+      return required(set).add(key, options);
+    case "contains":
+      return required(set).contains(key, options);
+    case "remove":
+      return required(collection).remove(key, options);
+    case "items": {
+      const items = [];
+      for await (const it of required(collection).items({ start, limit: command.limit })) {
+        items.push("key" in it ? showEntry(it) : { key: it.toString("base64") });
+      }
+      return items;
+    }
     case "get":
-      return showEntry(await db.get(key, options));
+      return showEntry(await (map ?? db).get(key, options));
     case "put":
-      return db.put(key, value, options);
+      return (map ?? db).put(key, value, options);
     case "delete":
-      return db.delete(key, options);
+      return collection ? collection.delete(options) : db.delete(key, options);
     case "expire":
       await db.expire(key, required(options.ttl), options);
       return null;
@@ -176,7 +192,7 @@ async function run(command: Command): Promise<unknown> {
       return required(sessions.get(name)).token;
     case "watch": {
       const target = { key: decode(command.key), prefix, initial: command.initial };
-      watches.set(name, await db.watch({ ...options, ...target }));
+      watches.set(name, await (collection ?? db).watch({ ...options, ...target }));
       return null;
     }
     case "next":

@@ -22,6 +22,7 @@ from .errors import (
     OutcomeUnknown,
     Unavailable,
 )
+from .merging import AsyncMap, AsyncSet, Map, Set
 from .results import Entry, Event, Written
 
 __version__ = "0.1.2"
@@ -30,7 +31,9 @@ __all__ = [
     "AccessDenied",
     "AsyncClient",
     "AsyncLock",
+    "AsyncMap",
     "AsyncReader",
+    "AsyncSet",
     "AsyncWatch",
     "BatchError",
     "Client",
@@ -42,9 +45,11 @@ __all__ = [
     "Lock",
     "LockLost",
     "LockTaken",
+    "Map",
     "NotFound",
     "OutcomeUnknown",
     "Reader",
+    "Set",
     "Unavailable",
     "Watch",
     "Written",

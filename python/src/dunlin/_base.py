@@ -120,6 +120,12 @@ class BaseClient:
         view._scope, view._is_view = scope, True
         return view
 
+    def _collection(self, kind: str, name: Key) -> Self:
+        if not forms.key_bytes(name):
+            raise invalid(f"the name of a {kind} must not be empty")
+        # Unlike idempotency keys, write ids follow everything that the client has read.
+        return self._view(replace(self._scope, collection=(kind, name), plain_writes=True))
+
     def _terms(self, name: Key, ttl: float | timedelta, holder: Value | None) -> Terms:
         value = f"{socket.gethostname()}:{os.getpid()}" if holder is None else holder
         return Terms(self._scope, name, ttl, value)

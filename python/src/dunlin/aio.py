@@ -25,6 +25,7 @@ from ._core.sources import PART_BYTES
 from ._core.watch import Feed
 from ._drivers.aio import AsyncIo, acquired
 from .errors import LockLost
+from .merging import AsyncMap, AsyncSet
 from .results import Entry, Event
 
 P = ParamSpec("P")
@@ -98,6 +99,15 @@ class AsyncClient(BaseClient):
     delete_prefix = _method(operations.delete_prefix)
     put_file = _method(operations.put_file)
     get_file = _method(operations.get_file)
+    _delete_listed = _method(operations.delete_listed)
+
+    def map(self, name: Key) -> AsyncMap:
+        """Returns the map with this name. It needs a merging keyspace."""
+        return AsyncMap(self._collection("map", name))
+
+    def set(self, name: Key) -> AsyncSet:
+        """Returns the set with this name. It needs a merging keyspace."""
+        return AsyncSet(self._collection("set", name))
 
     async def scan(self, prefix: Key = "", **options: Unpack[ScanOptions]) -> AsyncIterator[Entry]:
         """Yields the keys with a prefix, and their values. A scan is not a snapshot."""

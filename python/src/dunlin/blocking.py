@@ -26,6 +26,7 @@ from ._core.scope import Scope
 from ._core.watch import Feed
 from ._drivers.blocking import BlockingIo, run
 from .errors import LockLost
+from .merging import Map, Set
 from .results import Entry, Event
 
 P = ParamSpec("P")
@@ -114,6 +115,15 @@ class Client(BaseClient):
     delete_prefix = _method(operations.delete_prefix)
     put_file = _method(operations.put_file)
     get_file = _method(operations.get_file)
+    _delete_listed = _method(operations.delete_listed)
+
+    def map(self, name: Key) -> Map:
+        """Returns the map with this name. It needs a merging keyspace."""
+        return Map(self._collection("map", name))
+
+    def set(self, name: Key) -> Set:
+        """Returns the set with this name. It needs a merging keyspace."""
+        return Set(self._collection("set", name))
 
     def scan(self, prefix: Key = "", **options: Unpack[ScanOptions]) -> Iterator[Entry]:
         """Yields the keys with a prefix, and their values. A scan is not a snapshot."""

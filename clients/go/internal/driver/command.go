@@ -18,6 +18,7 @@ type command struct {
 	Op, Keyspace, Session, Name    string
 	Token, CA, Cert, Path          string
 	Key, Value, Prefix, Start, End []byte
+	Map, Set                       []byte
 	Timeout, Lease, Wait           millis
 	Reverse, Initial               bool
 	URLs                           []string

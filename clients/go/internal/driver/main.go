@@ -9,6 +9,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"iter"
 	"log"
 	"os"
 	"sync"
@@ -46,6 +47,9 @@ func (d *driver) run(c command) (any, error) {
 		defer time.AfterFunc(c.CancelAfter.duration(), cancel).Stop()
 	}
 	db, key := d.view(c), string(c.Key)
+	if c.Map != nil || c.Set != nil {
+		return d.inCollection(ctx, db, c)
+	}
 	handle, _ := d.handles.Load(c.Name)
 	switch c.Op {
 	case "get":
@@ -73,7 +77,7 @@ func (d *driver) run(c command) (any, error) {
 	case "update_many":
 		return nil, updateMany(ctx, db, c)
 	case "scan":
-		return scan(ctx, db, c)
+		return entries(db.Scan(ctx, c.scanOptions()))
 	case "upload":
 		file, err := os.Open(c.Path)
 		if err != nil {
@@ -189,7 +193,7 @@ func itemAnswers(items []command, results []dunlin.Result) []object {
 	return answers
 }
 
-func scan(ctx context.Context, db *dunlin.Client, c command) (any, error) {
+func (c command) scanOptions() dunlin.ScanOptions {
 	options := dunlin.ScanOptions{
 		Prefix: string(c.Prefix), Start: string(c.Start), End: string(c.End),
 		Order: dunlin.Ascending, Limit: c.Limit, KeysOnly: c.KeysOnly,
@@ -197,8 +201,12 @@ func scan(ctx context.Context, db *dunlin.Client, c command) (any, error) {
 	if c.Reverse {
 		options.Order = dunlin.Descending
 	}
+	return options
+}
+
+func entries(scan iter.Seq2[dunlin.Entry, error]) (any, error) {
 	entries := []object{}
-	for e, err := range db.Scan(ctx, options) {
+	for e, err := range scan {
 		if err != nil {
 			return nil, err
 		}

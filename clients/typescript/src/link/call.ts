@@ -55,7 +55,11 @@ export class Call {
   }
 
   path(route: string, key?: Buffer): string {
-    const path = `/v1/${route}/${percentEncode(this.scope.keyspace)}`;
+    const [keyspace, within] = [percentEncode(this.scope.keyspace), this.scope.collection];
+    const path =
+      route === "kv" && within
+        ? `/v1/${within.kind}s/${keyspace}/${percentEncode(within.name)}`
+        : `/v1/${route}/${keyspace}`;
     return key ? `${path}/${percentEncode(key)}` : path;
   }
 
@@ -93,7 +97,7 @@ export class Call {
     const query = { ...request.query, timeout: `${Math.ceil(time) || 1}ms` };
     const headers = { ...request.headers };
     if (link.settings.token) headers.authorization = `Bearer ${link.settings.token}`;
-    if (session && request.path.startsWith("/v1/kv/")) headers[SESSION] = session.token;
+    if (session && /^\/v1\/(kv|maps|sets)\//.test(request.path)) headers[SESSION] = session.token;
     // The node's own timeout error says more than ours, so give it time to arrive.
     const wait = time + Math.min(20 + time / 4, 250);
     const started = performance.now();

@@ -53,6 +53,8 @@ export interface Scope {
   link: Link;
   keyspace: string;
   session?: SessionState;
+  /** The map or set whose items are the keys. */
+  collection?: { kind: "map" | "set"; name: Buffer };
 }
 
 export interface SessionState {

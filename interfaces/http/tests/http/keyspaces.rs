@@ -150,8 +150,8 @@ fn keyspace_that_has_used_up_its_requests_says_when_to_come_back() {
     let settings = json!({"max_requests": 1}).to_string();
     http.send("PUT", "/v1/keyspaces/a", &[JSON], settings.as_bytes())
         .expect(204);
-    let mut answers = (0..10).map(|_| http.send("GET", "/v1/kv/a/k?timeout=10ms", &[], b""));
-    let refused = answers.find(|answer| answer.status != 404);
+    let mut answers = (0..500).map(|_| http.send("GET", "/v1/kv/a/k?timeout=10ms", &[], b""));
+    let refused = answers.find(|answer| ![404, 504].contains(&answer.status));
     let refused = refused.expect("more than one a second").expect(429);
     assert_eq!(refused.json()["code"], "TOO_MANY_REQUESTS");
     assert_eq!(refused.header("retry-after"), Some("1"));

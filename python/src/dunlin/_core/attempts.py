@@ -146,6 +146,13 @@ class Attempts:
             self._charge(link.io.now() - arrived)
             return await self._attempt(request, is_write, op_id, plain)
 
+    async def identify(self, trials: list[Trial]) -> None:
+        """Gives the items of a batch their write ids. Raises `AttemptFailed`."""
+        clock, name = self._link.clock, trials[0].pin.name
+        estimate = clock.estimate(name) or await self._hello(name, None)
+        for trial in trials:
+            trial.write_id = clock.generate(estimate)
+
     async def _hello(self, keyspace: str, session: Session | None) -> Estimate:
         """Samples cluster time. Old nodes, proxies and mock transports may not know the route."""
         clock, pin = self._link.clock, Pin(keyspace, self._link.keyspace_ids)
@@ -234,7 +241,9 @@ class Attempts:
             query.append(f"timeout={forms.millis(limit)}")
         if write_id is not None:
             elapsed = int((self._link.io.now() - write_id.generated_at) * 1000)
-            query.append(f"write_id={write_id.text}&elapsed_millis={elapsed}")
+            if not request.is_batch:
+                query.append(f"write_id={write_id.text}")
+            query.append(f"elapsed_millis={elapsed}")
         headers = self._link.headers | request.headers
         if plain := request.attribute_headers:
             headers |= attributes.through_proxies(plain) if self._link.is_current else plain

@@ -17,7 +17,7 @@ from .forms import Level
 from .io import Task
 from .link import Request
 from .scope import JSON, Scope
-from .trial import OUTDATED, Next, Trial
+from .trial import OUTDATED, WRONG_TIME, Next, Trial
 
 Result = Entry | Written | DunlinError | None
 
@@ -218,16 +218,24 @@ class Batch:
         op_id = scope.link.draw_id() if has_writes and scope.needs_id(level, is_serial) else None
         attempts = scope.attempts()
         trials: dict[int, Trial] = {}
+        if scope.collection and op_id is None:
+            trials = {at: Trial(scope.pin, items[at].key, True) for at in places}
+        takes_write_ids = bool(trials)
         # These wait for another id until all repetitions under the present one have ended.
         anew: list[int] = []
         while True:
-            errors = await self._attempt(places, attempts, level, has_writes, op_id)
+            plain = [trials[at] for at in places] if takes_write_ids else []
+            errors = await self._attempt(places, attempts, level, has_writes, op_id, plain)
             has_advanced, places = len(errors) < len(places), []
             for at, error in errors.items():
                 is_write = items[at].op != "get"
                 trial = trials.setdefault(at, Trial(scope.pin, items[at].key, is_write))
                 trial.op_id = op_id if is_write else None
                 step = trial.judge(error)
+                if plain and (step is Next.BEGIN_ANEW or error.code in WRONG_TIME):
+                    scope.link.clock.forget(scope.keyspace)
+                if step is Next.BEGIN_ANEW:
+                    trial.write_id = None
                 if step is not Next.FAIL:
                     (places if step is Next.REPEAT else anew).append(at)
                 elif not is_write and error.code == "INVALID_ARGUMENT":
@@ -247,7 +255,7 @@ class Batch:
                     self._fail(at, trials[at].failure())
                 return
             if not places:
-                places, anew, op_id = anew, [], scope.link.draw_id()
+                places, anew, op_id = anew, [], None if plain else scope.link.draw_id()
 
     async def _attempt(
         self,
@@ -256,6 +264,7 @@ class Batch:
         level: Level | None,
         has_writes: bool,
         op_id: str | None,
+        plain: list[Trial],
     ) -> dict[int, DunlinError]:
         """Sends one request. Stores the results, and returns the errors."""
         items, results = self._items, self._results
@@ -265,9 +274,14 @@ class Batch:
             fields["op"] = items[at].op
             sent.append(fields)
         try:
+            if plain and plain[0].write_id is None:
+                await attempts.identify(plain)
+            for fields, trial in zip(sent, plain, strict=False):
+                fields["write_id"] = trial.write_id.text if trial.write_id else None
+            first = plain[0] if plain and plain[0].write_id else None
             request = self._request(sent, level)
             request.is_default_write = level is None and not items[places[0]].is_serial
-            answer = await attempts.send(request, has_writes, op_id)
+            answer = await attempts.send(request, has_writes, op_id, first)
         except AttemptFailed as failed:
             return dict.fromkeys(places, failed.error)
         except Exception as cause:

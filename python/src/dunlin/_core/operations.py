@@ -316,6 +316,10 @@ async def delete_prefix(scope: Scope, prefix: Key, **options: Unpack[Range]) -> 
     """
     if not forms.key_bytes(prefix):
         raise invalid("the prefix is empty: to delete all keys, drop the keyspace")
+    return await delete_listed(scope, prefix, **options)
+
+
+async def delete_listed(scope: Scope, prefix: Key, **options: Unpack[Range]) -> int:
     # The node's route for this takes no idempotency key. If it were repeated at another node, the
     # first copy could delete what is written after this call has returned.
     bounds = ScanOptions(**options, limit=None, order=None)

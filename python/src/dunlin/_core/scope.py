@@ -42,6 +42,8 @@ class Scope:
     queued: Queued | None = None
     is_urgent: bool = False
     """Whether to leave a silent node within seconds, however long `timeout` is."""
+    collection: tuple[str, Key] | None = None
+    """The kind and name of the map or set whose items are the keys."""
 
     @property
     def keyspace(self) -> str:
@@ -51,7 +53,7 @@ class Scope:
         """Returns the scope of a new call, which stays with the keyspace that now has the name."""
         link, pin = self.link, Pin(keyspace or self.pin.name, self.link.keyspace_ids)
         rest = self.level, self.timeout, self.plain_writes, self.session, self.queued
-        return Scope(link, pin, *rest, self.is_urgent)
+        return Scope(link, pin, *rest, self.is_urgent, self.collection)
 
     def session_at(self, level: Level | None) -> Session | None:
         """Returns the explicit session, or else the client's own if the level is `session`."""
@@ -60,6 +62,9 @@ class Scope:
 
     def request(self, method: str, rest: str, level: Level | None) -> Request:
         path = f"/v1/kv/{forms.escaped(self.keyspace)}{rest}"
+        if self.collection:
+            kind, name = self.collection
+            path = f"/v1/{kind}s/{forms.escaped(self.keyspace)}/{forms.escaped(name)}{rest}"
         query: dict[str, Key] = {} if level is None else {"consistency": str(level)}
         return Request(method, path, self.pin, query, session=self.session_at(level))
 

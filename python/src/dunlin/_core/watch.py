@@ -54,6 +54,8 @@ class Feed:
         self._request = Request("GET", path, scope.pin, is_stream=True)
         if key is not None:
             self._request.path += f"/{forms.escaped(forms.checked_key(key))}"
+        elif scope.collection:
+            self._request.query.update([scope.collection])
         elif prefix is not None:
             self._request.query["prefix"] = forms.key_bytes(prefix)
         self._request.query |= {"initial": str(initial), "keys_only": str(keys_only)}

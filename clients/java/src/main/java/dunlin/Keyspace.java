@@ -155,7 +155,7 @@ public sealed class Keyspace permits Dunlin {
 
   /** Returns a lazy stream, which needs no closing. Each page gets the whole timeout. */
   public Stream<Entry> scan(Scan scan) {
-    return StreamSupport.stream(new Pages(scope, scan), false);
+    return StreamSupport.stream(new Pages(scope, scan, false), false);
   }
 
   /**
@@ -174,6 +174,26 @@ public sealed class Keyspace permits Dunlin {
   /** Starts a watch, and returns once it covers all later writes. */
   public Watch watch(Watched watched) {
     return new Watch(scope, watched);
+  }
+
+  /** Returns the map with this name. It needs a merging keyspace. */
+  public MergingMap map(Bytes name) {
+    return new MergingMap(scope, name);
+  }
+
+  /** Returns a map by a text name. */
+  public MergingMap map(String name) {
+    return map(Bytes.of(name));
+  }
+
+  /** Returns the set with this name. It needs a merging keyspace. */
+  public MergingSet set(Bytes name) {
+    return new MergingSet(scope, name);
+  }
+
+  /** Returns a set by a text name. */
+  public MergingSet set(String name) {
+    return set(Bytes.of(name));
   }
 
   /** Waits for a lock. Others can take over one {@code lease} after its holder has crashed. */

@@ -9,21 +9,23 @@ import java.util.function.Consumer;
 
 /** Fetches the pages and large values of a scan as they are consumed. */
 final class Pages extends Spliterators.AbstractSpliterator<Entry> {
-  private static final int MAX_KEYS = 1000;
+  static final int MAX_KEYS = 1000;
   private static final int MAX_BYTES = 256 << 20;
 
   private record Listed(Entry entry, boolean omitted) {}
 
   private final Scope scope;
   private final Scan scan;
+  private final boolean forDelete;
   private Iterator<Listed> page;
   private String cursor;
   private long count;
 
-  Pages(Scope scope, Scan scan) {
+  Pages(Scope scope, Scan scan, boolean forDelete) {
     super(Long.MAX_VALUE, ORDERED | NONNULL);
     this.scope = scope;
     this.scan = scan;
+    this.forDelete = forDelete;
   }
 
   @Override
@@ -48,6 +50,9 @@ final class Pages extends Spliterators.AbstractSpliterator<Entry> {
 
   private Iterator<Listed> fetch(Call call) throws Failure {
     var request = new Request("GET", scope.path("kv"));
+    if (forDelete) {
+      request.headers.put("Dunlin-For-Delete", "true");
+    }
     scan.params.forEach(request::param);
     request.param("cursor", cursor).param("limit", Math.min(MAX_KEYS, scan.limit - count));
     Json json = call.json(request, MAX_BYTES);

@@ -16,6 +16,11 @@ public final class Watched {
     this.token = token;
   }
 
+  /** Follows all keys, or all items of a map or set. */
+  public static Watched all() {
+    return prefix(Bytes.EMPTY);
+  }
+
   /** Follows one key. */
   public static Watched key(Bytes key) {
     return new Watched(key, false, false, null);
@@ -41,6 +46,9 @@ public final class Watched {
         isPrefix
             ? new Request("GET", scope.path("watch")).param("prefix", target)
             : new Request("GET", scope.path("watch", target));
+    if (scope.collection() != null) {
+      request.param(scope.collection().kind(), scope.collection().name());
+    }
     request.streamed = true;
     if (token != null) {
       request.headers.put("Last-Event-ID", token);

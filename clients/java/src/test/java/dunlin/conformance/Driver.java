@@ -15,6 +15,8 @@ import dunlin.Entry;
 import dunlin.Keyspace;
 import dunlin.Level;
 import dunlin.Lock;
+import dunlin.MergingMap;
+import dunlin.MergingSet;
 import dunlin.Option;
 import dunlin.Result;
 import dunlin.Session;
@@ -99,6 +101,9 @@ public final class Driver {
     Bytes key = command.bytes("key");
     Bytes value = command.bytes("value");
     Option[] options = command.options();
+    if (command.has("map") || command.has("set")) {
+      return inCollection(view(command), command, key, options);
+    }
     switch (command.text("op")) {
       case "connect" -> {
         if (client != null) {
@@ -158,6 +163,26 @@ public final class Driver {
         yield answers;
       }
       default -> throw new IllegalArgumentException(command.text("op"));
+    };
+  }
+
+  private Object inCollection(Keyspace db, Command command, Bytes key, Option... options) {
+    var it = command.has("map") ? db.map(command.bytes("map")) : db.set(command.bytes("set"));
+    return switch (command.text("op")) {
+      case "put" -> ((MergingMap) it).put(key, command.bytes("value"), options);
+      case "get" -> ((MergingMap) it).get(key).map(Driver::entry).orElse(null);
+      case "add" -> ((MergingSet) it).add(key, options);
+      case "contains" -> ((MergingSet) it).contains(key);
+      case "items" -> it.items(command.scan()).map(Driver::entry).toList();
+      case "delete" -> it.delete();
+      case "remove" -> {
+        it.remove(key);
+        yield null;
+      }
+      default -> {
+        handles.put(command.text("name"), it.watch(command.watched()));
+        yield null;
+      }
     };
   }
 

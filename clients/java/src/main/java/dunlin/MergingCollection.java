@@ -1,0 +1,70 @@
+package dunlin;
+
+import java.util.ArrayList;
+import java.util.List;
+import java.util.stream.Stream;
+
+/**
+ * A map or set in a merging keyspace. Every region can update it, even in isolation. It is
+ * thread-safe, and has the level, timeout and session of the view that returned it.
+ */
+public abstract sealed class MergingCollection permits MergingMap, MergingSet {
+  final Keyspace view;
+
+  MergingCollection(Scope scope, String kind, Bytes name) {
+    view = new Keyspace(scope.within(new Scope.Collection(kind, name)));
+  }
+
+  /** Removes a field or member, which need not exist. */
+  public void remove(Bytes item) {
+    view.delete(item);
+  }
+
+  /** Removes a text field or member. */
+  public void remove(String item) {
+    view.delete(item);
+  }
+
+  /** Returns a lazy, sorted stream of entries whose keys are the fields or members. */
+  public Stream<Entry> items() {
+    return items(Scan.all());
+  }
+
+  /** Like {@link #items()}, for a range. */
+  public Stream<Entry> items(Scan scan) {
+    return view.scan(scan);
+  }
+
+  /** Removes all items that it can list, and returns their number. Repeat it after an error. */
+  public long delete() {
+    var pages = new Pages(view.scope, Scan.all().keysOnly(), true);
+    List<Op> items = new ArrayList<>();
+    long count = 0;
+    while (pages.tryAdvance(it -> items.add(Op.delete(it.key())))) {
+      if (++count % Pages.MAX_KEYS == 0) {
+        flush(items);
+      }
+    }
+    flush(items);
+    return count;
+  }
+
+  /** Watches later changes, whose keys are the fields or members. */
+  public Watch watch() {
+    return watch(Watched.all());
+  }
+
+  /** Like {@link #watch()}. Pass {@link Watched#all} with its options. */
+  public Watch watch(Watched watched) {
+    return view.watch(watched);
+  }
+
+  private void flush(List<Op> items) {
+    List<Result> results = view.batch(items);
+    results.stream()
+        .filter(it -> it instanceof Result.Failed failed && failed.error().inDoubt())
+        .forEach(Result::orThrow);
+    results.forEach(Result::orThrow);
+    items.clear();
+  }
+}
