@@ -132,6 +132,11 @@ async fn run_connected<'a, T>(
     done
 }
 
+/// Returns whether the client's keyspace holds maps and sets.
+pub(crate) async fn is_merging(client: &Client) -> Result<bool, Failure> {
+    Ok(client.is_merging(client.resolve_keyspace().await?))
+}
+
 /// Builds the client's options from the common options and the context.
 pub(crate) fn options(common: &Common, context: Context) -> Options {
     let defaults = Options::from(context);

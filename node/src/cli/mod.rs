@@ -27,7 +27,6 @@ mod terminal;
 use std::ffi::OsString;
 use std::process::ExitCode;
 
-use clap::FromArgMatches;
 use clap::error::ErrorKind;
 use tokio::runtime::Runtime;
 
@@ -60,8 +59,7 @@ pub(crate) fn main() -> ExitCode {
 /// Parses what was typed, the binary's name included. Common options that were not typed come from
 /// `defaults`. Returns `None` if the help or the version was asked for, after printing it.
 fn parse(typed: &[OsString], defaults: &RawCommon) -> Result<Option<Command>, Failure> {
-    let matches = Args::definition().try_get_matches_from(typed);
-    match matches.and_then(|matches| Args::from_arg_matches(&matches)) {
+    match syntax::set_alias::parse(typed) {
         Ok(args) => {
             let own = args.common.clone();
             let common = args.common.or(defaults);
@@ -121,6 +119,7 @@ fn send<'a>(common: &'a Common, request: Request, output: &'a mut Output) -> Run
         Request::Edit(change) => Box::pin(edit::run(common, change, output)),
         Request::Outcome(outcome) => Box::pin(key::outcome(common, outcome, output)),
         Request::Scan(scan) => Box::pin(scan::run(common, scan, output)),
+        Request::Collection(task) => Box::pin(data::collection::run(common, *task, output)),
         Request::Watch(task) => Box::pin(watch::run(common, task)),
         Request::Copy(copy, level) => Box::pin(cp::run(common, copy, level, output)),
         Request::Export(export) => Box::pin(export::run(common, export, output)),

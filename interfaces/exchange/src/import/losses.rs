@@ -3,6 +3,8 @@
 use std::collections::BTreeSet;
 use std::hash::{DefaultHasher, Hasher};
 
+use dunlin_protocol::{Cell, CollectionKind};
+
 use super::Event;
 use crate::read::Remark;
 use crate::row::Row;
@@ -30,7 +32,9 @@ pub(super) struct Losses {
 impl Losses {
     pub(super) fn see(&mut self, row: &Row, is_expired: bool, tell: &mut dyn FnMut(Event)) {
         self.rows += 1;
-        self.empty += u64::from(row.value_len == 0);
+        let is_member =
+            || Cell::parse(row.key.as_bytes()).is_some_and(|it| it.kind == CollectionKind::Set);
+        self.empty += u64::from(row.value_len == 0 && !is_member());
         self.expired += u64::from(is_expired);
         let mut hasher = DefaultHasher::new();
         hasher.write(row.key.as_bytes());

@@ -20,6 +20,8 @@ use crate::row::{COLUMNS, Expiry, Row};
 const OTHER_FIELDS: [&str; 5] = ["key_base64", "value_base64", "value_omitted", "ttl", "op"];
 /// What `dunlin get --json` adds. Without the last one, they are somebody's data.
 const GET_FIELDS: [&str; 4] = ["code", "message", "len", "blake3"];
+/// What `dunlin scan --json` adds in a merging keyspace. They repeat the parts of the key.
+const CELL_FIELDS: [&str; 5] = ["type", "name", "name_hex", "field", "field_hex"];
 /// A time of expiry before this one, in 1973, was most likely meant in seconds.
 const EARLIEST_MILLIS: u64 = 100_000_000_000;
 
@@ -201,7 +203,15 @@ pub(super) fn foreign(name: &str) -> String {
 
 fn own(fields: &[Field<'_>]) -> Result<Piece, String> {
     let is_get = find(fields, "blake3")?.is_some();
-    let is_known = |name: &str| is_own(name) || is_get && GET_FIELDS.contains(&name);
+    let is_cell = || {
+        matches!(text(fields, "version"), Ok(Some(_)))
+            && matches!(text(fields, "type"), Ok(Some(it)) if it == "map" || it == "set")
+    };
+    let is_known = |name: &str| {
+        is_own(name)
+            || CELL_FIELDS.contains(&name) && is_cell()
+            || is_get && GET_FIELDS.contains(&name)
+    };
     if let Some((name, _)) = fields.iter().find(|(name, _)| !is_known(name)) {
         return Err(foreign(name));
     }

@@ -35,7 +35,7 @@ Examples:
   dunlin keyspace create chat --partition-by /
                                       Keep room1/a and room1/b together
   dunlin keyspace create money --survive region
-  dunlin keyspace create carts --replicas eu=3,us=3 --serial off
+  dunlin keyspace create carts --replicas eu=3,us=3 --merging
   dunlin keyspace alter logs --ttl 30d --max-value 64KiB
   dunlin keyspace list
   dunlin keyspace drop logs
@@ -61,9 +61,10 @@ enum RawTask {
     /// Change the given settings of a keyspace
     ///
     /// Changing the replicas or the home region starts rebalancing, without downtime.
-    // The cluster refuses to change these two, and says what to do instead.
+    // The cluster refuses to change these, and says what to do instead.
     #[command(mut_arg("partition_by", |arg| arg.hide(true)))]
     #[command(mut_arg("partition_depth", |arg| arg.hide(true)))]
+    #[command(mut_arg("merging", |arg| arg.hide(true)))]
     Alter {
         /// Name of the keyspace
         name: String,
@@ -116,6 +117,9 @@ struct RawSettings {
     /// given. A witness then stores a full replica. --replicas without this turns it off
     #[arg(long, value_name = "region", value_parser = ["region"], hide_possible_values = true)]
     survive: Option<String>,
+    /// Hold maps and sets that every region can update. Permanent, and implies `--serial off`
+    #[arg(long)]
+    merging: bool,
     /// Partition keys by their prefix up to this delimiter, such as `/`. Cannot be changed later
     #[arg(long, value_name = "CHARACTER")]
     partition_by: Option<char>,
@@ -227,7 +231,9 @@ impl RawSettings {
         let basic: Vec<_> = settings.into_iter().flatten().collect();
         let kept = self.keep_deleted.as_deref().map(parse_duration_or_zero);
         let wrong = |error| Failure::usage(format!("--keep-deleted {error}"));
-        Ok(KeyspaceSettings::new(&basic)
+        let mut settings = KeyspaceSettings::new(&basic);
+        settings.extended.is_merging = self.merging;
+        Ok(settings
             .regions(regional)
             .read_level(level("--read-level", self.read_level)?)
             .write_level(level("--write-level", self.write_level)?)
@@ -501,7 +507,7 @@ fn row(status: &KeyspaceStatus) -> [String; 11] {
         shown(keyspace.max_requests, |requests| format!("{requests}/s")),
         used(size.map(|s| s.keys), keyspace.max_keys, |n| n.to_string()),
         used(size.map(|s| s.bytes), keyspace.max_bytes, human_bytes),
-        status.replication.serial.to_string(),
+        status.replication.serial.to_string() + if status.is_merging { " (merging)" } else { "" },
     ]
 }
 
@@ -512,6 +518,7 @@ fn to_json(status: &KeyspaceStatus) -> Value {
         "replicas": status.replicas,
         "regions": status.replication.regions,
         "serial": status.replication.serial.to_string(),
+        "merging": status.is_merging,
         "survive": status.replication.survives_region.then_some("region"),
         "survives": status.survives.to_string(),
         "region_outages": status.survives.words(),

@@ -70,7 +70,7 @@ pub(crate) struct RawDelete {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Delete {
     pub(crate) what: What,
-    level: Option<Consistency>,
+    pub(super) level: Option<Consistency>,
 }
 
 /// The keys to delete.

@@ -1,6 +1,7 @@
 //! The commands that read and write keys, and the options and file handling that they share.
 
 pub(crate) mod batch;
+pub(crate) mod collection;
 pub(crate) mod delete;
 pub(crate) mod edit;
 pub(crate) mod export;

@@ -7,6 +7,7 @@ use std::time::Duration;
 use dunlin_client::{Client, Consistency, Entry};
 use dunlin_http::Cursor;
 use dunlin_protocol::message::Direction;
+use dunlin_protocol::{Cell, CollectionKind};
 use serde_json::{Map, Value};
 
 use crate::cli::context::with_client;
@@ -83,6 +84,8 @@ pub(crate) struct RawScan {
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Scan {
+    /// The map or set whose fields take the place of keys.
+    pub(crate) collection: Option<(CollectionKind, Vec<u8>)>,
     pub(crate) prefix: Vec<u8>,
     pub(crate) start: Vec<u8>,
     pub(crate) end: Vec<u8>,
@@ -100,6 +103,7 @@ impl TryFrom<RawScan> for Scan {
     fn try_from(raw: RawScan) -> Result<Self, Failure> {
         let bytes = |text: Option<OsString>| text.map(OsStringExt::into_vec).unwrap_or_default();
         let scan = Self {
+            collection: None,
             prefix: bytes(raw.prefix.or(raw.prefix_option)),
             start: bytes(raw.start),
             end: bytes(raw.end),
@@ -151,15 +155,19 @@ async fn list(
     timeout: Option<Duration>,
     output: &mut Output,
 ) -> Result<(), Failure> {
-    let has_bounds = !scan.start.is_empty() || !scan.end.is_empty();
+    let is_collection = scan.collection.is_some();
+    let has_bounds = !is_collection && (!scan.start.is_empty() || !scan.end.is_empty());
     let prefix = scan.prefix;
     // Without a pin, a scan stays with its keyspace through a rename.
     let client = &match scan.cursor.as_ref().and_then(Cursor::keyspace) {
         Some(keyspace) => client.pinned_to(keyspace),
         None => client.in_keyspace(client.keyspace()),
     };
-    let mut asked = client
-        .scan()
+    let all = match scan.collection {
+        Some((kind, name)) => client.collection(kind, name).items(),
+        None => client.scan(),
+    };
+    let mut asked = all
         .prefix(prefix.clone())
         .start(scan.start)
         .end(scan.end)
@@ -206,14 +214,15 @@ async fn list(
                 "note: --start and --end filter the keys, but do not sort them: they come partition by partition. Add --sorted",
             );
         }
+        let has_cells = !is_collection && has_cells(client);
         for entry in entries {
-            write(&entry, scan.keys_only, count == 0, output)?;
+            write(&entry, scan.keys_only, has_cells, count == 0, output)?;
             count += 1;
             left_out += u64::from(!scan.keys_only && !entry.has_value());
         }
         output.flush()?;
     };
-    let cursor = Cursor::of_pages(&pages).filter(|_| ended.is_err());
+    let cursor = Cursor::of_pages(&pages).filter(|_| ended.is_err() || is_collection);
     if output.is_json() {
         let cursor = cursor
             .as_ref()
@@ -238,6 +247,9 @@ async fn list(
         ));
     }
     if ended.is_ok() {
+        if let Some(cursor) = cursor.as_ref().filter(|_| !output.is_json()) {
+            say(&format!("note: for the next page, add `--cursor {cursor}`"));
+        }
         note_pattern(count, &prefix);
     }
     ended.map_err(|failure| match cursor {
@@ -264,10 +276,36 @@ fn is_sorted(client: &Client, prefix: &[u8]) -> bool {
     keyspace.is_some_and(|keyspace| topology.partition_of_all(keyspace.id, prefix).is_some())
 }
 
-fn write(entry: &Entry, keys_only: bool, first: bool, output: &mut Output) -> Result<(), Failure> {
+/// Whether the client knows its keyspace as merging.
+pub(super) fn has_cells(client: &Client) -> bool {
+    let topology = client.topology();
+    let keyspace = topology.keyspace_named(client.keyspace());
+    keyspace.is_some_and(|it| client.is_merging(it.id))
+}
+
+/// Returns the JSON fields of a key, which in a merging keyspace include its parts.
+pub(super) fn json_key(key: &[u8], has_cells: bool) -> Map<String, Value> {
+    let mut object = Map::from_iter([json_bytes("key", key)]);
+    if has_cells && let Some(cell) = Cell::parse(key) {
+        object.insert("type".to_owned(), cell.kind.to_string().into());
+        object.extend([
+            json_bytes("name", &cell.name()),
+            json_bytes("field", cell.field),
+        ]);
+    }
+    object
+}
+
+fn write(
+    entry: &Entry,
+    keys_only: bool,
+    has_cells: bool,
+    first: bool,
+    output: &mut Output,
+) -> Result<(), Failure> {
     let key = entry.key.as_bytes();
     if output.is_json() {
-        let mut object = Map::from_iter([json_bytes("key", key)]);
+        let mut object = json_key(key, has_cells);
         object.insert("version".to_owned(), entry.version.to_string().into());
         object.insert("value_len".to_owned(), entry.value_len.into());
         if entry.expires_at.is_some() {

@@ -7,6 +7,7 @@ use std::os::fd::AsFd;
 use std::os::unix::ffi::OsStringExt;
 
 use dunlin_client::{ChangeToken, Client, Entry, Key, Level, ReadAhead, Stamp, WatchEvent};
+use dunlin_protocol::Cell;
 use dunlin_protocol::forms::{is_unprintable, printable};
 use rustix::fs::{FileType, fstat};
 use serde_json::{Map, Value};
@@ -14,6 +15,7 @@ use tokio::fs::File;
 use tokio::io::{AsyncWriteExt, Interest};
 use tokio::net::unix::pipe;
 
+use super::scan::{has_cells, json_key};
 use super::values::for_json;
 use crate::cli::context::with_client;
 use crate::cli::failure::Failure;
@@ -142,6 +144,14 @@ async fn closed_pipe() {
 }
 
 async fn follow(client: &Client, watch: &Watch, is_json: bool) -> Result<(), Failure> {
+    if let Subject::Key(key) = &watch.subject
+        && has_cells(client)
+        && Cell::parse(key.as_bytes()).is_none()
+    {
+        return Err(Failure::usage(format!(
+            "a merging keyspace cannot have the key `{key}`: watch a map with `--prefix NAME/map/`, or a set with `--prefix NAME/set/`"
+        )));
+    }
     let (mut request, what) = match &watch.subject {
         Subject::Key(key) => (
             client.watch(key.to_bytes()),
@@ -178,6 +188,7 @@ async fn print(
     let (mut lines, mut changes) = (Lines::new(watch), 0);
     let mut texts = ReadAhead::<(String, bool)>::default();
     let mut ended = None;
+    let has_cells = has_cells(&events.client());
     loop {
         let is_open = ended.is_none() && Some(changes) != watch.count && texts.has_capacity();
         let event = tokio::select! {
@@ -223,7 +234,7 @@ async fn print(
             {
                 complete(&client, entry).await;
             }
-            (line.json(keys_only, &token), is_reset)
+            (line.json(keys_only, has_cells, &token), is_reset)
         });
     }
 }
@@ -304,10 +315,10 @@ impl Line {
         format!("{event}\t{}{value}\n", shown(key))
     }
 
-    fn json(&self, keys_only: bool, token: &ChangeToken) -> String {
+    fn json(&self, keys_only: bool, has_cells: bool, token: &ChangeToken) -> String {
         let (event, key) = self.head();
         let mut object = Map::from_iter([("event".to_owned(), event.into())]);
-        object.extend([json_bytes("key", key)]);
+        object.extend(json_key(key, has_cells && !matches!(self, Self::Reset(_))));
         let mut add = |name: &str, value: Value| drop(object.insert(name.to_owned(), value));
         match self {
             Self::Put(entry) => {

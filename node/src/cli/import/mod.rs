@@ -1,6 +1,7 @@
 //! `dunlin import`. The crate `dunlin-exchange` reads and stores the rows; this module parses
 //! the options and reports.
 
+mod cells;
 mod redis;
 mod repeats;
 
@@ -23,7 +24,7 @@ use tokio::sync::mpsc;
 
 use self::redis::{Keys, Server};
 use self::repeats::{Repeats, Shown};
-use super::context::with_client;
+use super::context::{is_merging, with_client};
 use super::failure::{Failure, how_to_retry};
 use crate::cli::data::export::stdout;
 use crate::cli::data::values::blocking;
@@ -78,7 +79,8 @@ pub(crate) struct RawImport {
     /// export or the keyspace]
     #[arg(long, value_name = "TIME")]
     ttl: Option<String>,
-    /// Print what would be stored, as JSON Lines. This needs no cluster
+    /// Print what would be stored, as JSON Lines. This needs no cluster, but asks one, if it can,
+    /// whether the keyspace is merging
     #[arg(long)]
     dry_run: bool,
     /// Print every bad row, even if many have the same cause
@@ -241,14 +243,27 @@ enum Source {
 }
 
 impl Source {
-    fn items(self, client: Option<&Client>) -> Items {
-        match self {
+    fn items(
+        self,
+        client: Option<&Client>,
+        is_merging: bool,
+        has_rows_as_values: bool,
+    ) -> Result<Items, Failure> {
+        Ok(match self {
+            Self::File(reader) if is_merging => {
+                Box::new(reader.map(move |it| cells::check(it?, has_rows_as_values)))
+            }
+            Self::Redis(_) if is_merging => {
+                return Err(Failure::usage(
+                    "keys from Redis are copied as they are, and a merging keyspace holds only its own maps and sets: import into another keyspace",
+                ));
+            }
             Self::File(reader) => reader,
             Self::Redis(mut keys) => {
                 keys.client = client.cloned();
                 keys
             }
-        }
+        })
     }
 }
 
@@ -286,6 +301,8 @@ pub(crate) async fn run(common: &Common, task: Import, output: &mut Output) -> R
     };
     let read = Arc::new(AtomicU64::new(0));
     let (path, options, counter) = (task.file, task.reading, read.clone());
+    let has_rows_as_values =
+        options.value.is_none() && (options.key.is_some() || options.key_template.is_some());
     let open = move || {
         if let Some(server) = task.server {
             return Ok((
@@ -324,10 +341,17 @@ pub(crate) async fn run(common: &Common, task: Import, output: &mut Output) -> R
         read,
     };
     let ended = if task.is_dry_run {
-        print_dry_run(source.items(None), &mut report).await
+        let items = source.items(None, cells::are_expected(common).await, has_rows_as_values)?;
+        print_dry_run(items, &mut report).await
     } else {
         let stored = with_client(common, async |client| {
-            let items = source.items(Some(client));
+            // If this fails, the first write says why.
+            let is_merging = is_merging(client).await;
+            let items = source.items(
+                Some(client),
+                is_merging.unwrap_or(false),
+                has_rows_as_values,
+            )?;
             let imported = import(client, &task.storing, items, |event| report.note(event));
             tokio::select! {
                 biased;

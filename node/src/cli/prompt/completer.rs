@@ -4,6 +4,7 @@ use std::ffi::{OsStr, OsString};
 use std::rc::Rc;
 use std::time::Duration;
 
+use dunlin_protocol::{Cell, CollectionKind};
 use rustyline::completion::Pair;
 use rustyline::validate::{ValidationContext, ValidationResult, Validator};
 use rustyline::{Context, Helper, Result, highlight::Highlighter, hint::Hinter};
@@ -53,6 +54,8 @@ enum Expected {
     Word(Vec<String>),
     /// A key of this keyspace. `None` means the keyspace of the prompt.
     Key(Option<String>),
+    /// The name of a map or set in this keyspace, or a field once the name is known.
+    Cell(Option<String>, CollectionKind, Option<String>),
     Keyspace,
     Region,
 }
@@ -98,6 +101,29 @@ impl Completer {
         keys.sort_unstable();
         keys
     }
+
+    /// Returns the fields of a collection, or without a name the names, that begin with `word`.
+    fn cells(
+        &self,
+        keyspace: Option<String>,
+        kind: CollectionKind,
+        name: Option<&str>,
+        word: &str,
+    ) -> Vec<String> {
+        let base = kind.prefix(name.unwrap_or(word).as_bytes());
+        let base = String::from_utf8_lossy(&base);
+        let prefix = match name {
+            Some(_) => format!("{base}{word}"),
+            None => base.split('/').take(1).collect(),
+        };
+        let part = |key: String| {
+            let cell = Cell::parse(key.as_bytes()).filter(|it| it.kind == kind)?;
+            String::from_utf8(name.map_or_else(|| cell.name(), |_| cell.field.to_vec())).ok()
+        };
+        let mut parts = Vec::from_iter(self.keys(keyspace, &prefix).into_iter().filter_map(part));
+        parts.dedup();
+        parts
+    }
 }
 
 impl rustyline::completion::Completer for Completer {
@@ -109,6 +135,9 @@ impl rustyline::completion::Completer for Completer {
         let found = match expected_at(&self.definition, &before, &word) {
             Expected::Word(words) => words,
             Expected::Key(keyspace) => self.keys(keyspace, &word),
+            Expected::Cell(keyspace, kind, name) => {
+                self.cells(keyspace, kind, name.as_deref(), &word)
+            }
             Expected::Keyspace => {
                 let topology = self.link.current().map(|client| client.topology());
                 let keyspaces = topology
@@ -173,14 +202,13 @@ fn expected_at(definition: &clap::Command, before: &[OsString], word: &str) -> E
     before.next_if_eq(&OsStr::new("dunlin"));
     let nothing = Expected::Word(Vec::new());
     let Some(command) = before.next() else {
-        let commands = definition.get_subcommands().filter(|c| !c.is_hide_set());
-        let names = commands.map(|command| command.get_name().to_owned());
-        return Expected::Word(names.chain(["exit".to_owned()]).collect());
+        return Expected::Word(subcommands(definition).chain(["exit".to_owned()]).collect());
     };
-    let Some(command) = definition.find_subcommand(command) else {
+    let Some(mut command) = definition.find_subcommand(command) else {
         return nothing;
     };
-    let (mut arguments, mut keyspace, mut open) = (0, None, None);
+    let top = command.get_name();
+    let (mut arguments, mut keyspace, mut open) = (Vec::new(), None, None);
     for word in before {
         let text = word.to_string_lossy();
         match open.take() {
@@ -188,7 +216,10 @@ fn expected_at(definition: &clap::Command, before: &[OsString], word: &str) -> E
             Some(_) => {}
             None => match text.strip_prefix("--") {
                 Some(name) => open = option_with_value(command, name),
-                None => arguments += 1,
+                None => match command.find_subcommand(word) {
+                    Some(inner) if arguments.is_empty() => command = inner,
+                    _ => arguments.push(text.into_owned()),
+                },
             },
         }
     }
@@ -205,13 +236,24 @@ fn expected_at(definition: &clap::Command, before: &[OsString], word: &str) -> E
         let names = options.filter_map(|arg| Some(format!("--{}", arg.get_long()?)));
         return Expected::Word(names.collect());
     }
-    match TAKE_KEYS
-        .iter()
-        .find(|(name, _)| *name == command.get_name())
+    if command.has_subcommands() && arguments.is_empty() {
+        return Expected::Word(subcommands(command).collect());
+    }
+    let kinds = [CollectionKind::Map, CollectionKind::Set];
+    if let Some(kind) = kinds.into_iter().find(|it| it.to_string() == top)
+        && arguments.len() < command.get_positionals().count().min(2)
     {
-        Some((_, keys)) if arguments < *keys => Expected::Key(keyspace),
+        return Expected::Cell(keyspace, kind, arguments.pop());
+    }
+    match TAKE_KEYS.iter().find(|(name, _)| *name == top) {
+        Some((_, keys)) if arguments.len() < *keys => Expected::Key(keyspace),
         _ => nothing,
     }
+}
+
+fn subcommands(command: &clap::Command) -> impl Iterator<Item = String> {
+    let shown = command.get_subcommands().filter(|it| !it.is_hide_set());
+    shown.map(|it| it.get_name().to_owned())
 }
 
 /// Returns the name of an option if its value has to follow.
@@ -252,10 +294,20 @@ mod tests {
             Expected::Key(Some("orders".to_owned()))
         );
         assert_eq!(at("get k --keyspace "), Expected::Keyspace);
+        assert_eq!(
+            at("set add "),
+            Expected::Cell(None, CollectionKind::Set, None)
+        );
+        assert_eq!(
+            at("map get m "),
+            Expected::Cell(None, CollectionKind::Map, Some("m".to_owned()))
+        );
         assert_eq!(at("get k --region "), Expected::Region);
         for (line, word) in [
             ("", "get"),
             ("g", "status"),
+            ("set ", "contains"),
+            ("map items m --", "--count"),
             ("get --", "--range"),
             ("get k --", "--keyspace"),
             ("put k v --level ", "serial"),

@@ -17,6 +17,9 @@ pub(crate) struct Args {
     pub(crate) task: RawTask,
     #[command(flatten)]
     pub(crate) common: RawCommon,
+    /// The same words, with `set` as the alias of `put`.
+    #[arg(skip)]
+    pub(crate) set_as_put: Option<RawPut>,
 }
 
 /// Commands that connect to no cluster, or to none but their own.
@@ -184,7 +187,6 @@ pub(crate) enum RawTask {
         after_help = "Only `dunlin dev --chaos` can start `dunlin dev-node`."
     )]
     DevNode(RawServe),
-    #[command(alias = "set")]
     Put(RawPut),
     Get(RawGet),
     #[command(visible_aliases = ["del", "rm"])]
@@ -199,6 +201,10 @@ pub(crate) enum RawTask {
     #[command(visible_alias = "ls")]
     Scan(crate::cli::data::scan::RawScan),
     Watch(crate::cli::data::watch::RawWatch),
+    #[command(subcommand)]
+    Map(crate::cli::data::collection::RawMap),
+    #[command(subcommand)]
+    Set(crate::cli::data::collection::RawSet),
     Lock(crate::cli::lock::RawLock),
     Cp(crate::cli::cp::RawCopy),
     Export(crate::cli::data::export::RawExport),

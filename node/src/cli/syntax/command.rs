@@ -13,6 +13,7 @@ use dunlin_protocol::{Key, OpId, Stamp, Status, UploadId, parse_duration, parse_
 
 use super::args::{Args, Format, RawCas, RawCommon, RawGet, RawOutcome, RawPut, RawTask};
 use crate::cli::backup::{Backup, Restore};
+use crate::cli::data::collection::Collection;
 use crate::cli::data::edit::Edit;
 use crate::cli::data::terms::{Terms, op_id};
 use crate::cli::failure::Failure;
@@ -73,6 +74,7 @@ pub(crate) enum Request {
     Transact(crate::cli::data::transact::Transact),
     TransactionOutcome(OpId),
     Edit(Edit),
+    Collection(Box<Collection>),
     Scan(crate::cli::data::scan::Scan),
     Watch(crate::cli::data::watch::Watch),
     Copy(crate::cli::cp::Copy, Option<Consistency>),
@@ -219,6 +221,8 @@ impl TryFrom<Args> for Command {
             .keyspace
             .as_ref()
             .map(|_| common.keyspace.clone());
+        let collection =
+            |action, otherwise| Request::Collection(Box::new(Collection { action, otherwise }));
         let task = match args.task {
             RawTask::Dev(raw) => Task::Dev(raw.try_into()?),
             RawTask::Chaos(task) => Task::Chaos(task),
@@ -234,6 +238,14 @@ impl TryFrom<Args> for Command {
             RawTask::Expire(raw) => Task::Request(Request::Edit(raw.try_into()?)),
             RawTask::Scan(raw) => Task::Request(Request::Scan(raw.try_into()?)),
             RawTask::Watch(raw) => Task::Request(Request::Watch(raw.try_into()?)),
+            RawTask::Map(raw) => Task::Request(collection(raw.check()?, None)),
+            RawTask::Set(raw) => {
+                let put = args.set_as_put.map(Put::try_from).transpose()?;
+                Task::Request(match (raw.check(), put) {
+                    (Err(_), Some(put)) => Request::Put(put),
+                    (action, put) => collection(action?, put),
+                })
+            }
             RawTask::Lock(raw) => Task::Lock(raw.try_into()?),
             RawTask::Cp(raw) => {
                 let level = level(raw.level.clone())?;
@@ -331,12 +343,7 @@ impl TryFrom<RawPut> for Put {
     type Error = Failure;
 
     fn try_from(raw: RawPut) -> Result<Self, Failure> {
-        let value = match (raw.value, raw.file) {
-            (_, Some(file)) if file.as_os_str() == "-" => Source::Stdin,
-            (_, Some(file)) => Source::File(file),
-            (Some(value), None) => source(value),
-            (None, None) => Source::Pipe,
-        };
+        let value = value_source(raw.value, raw.file);
         let attribute = |text: String| match text.split_once('=') {
             Some((name, value)) if !name.is_empty() => Ok((name.to_owned(), value.to_owned())),
             _ => Err(Failure::usage(format!(
@@ -414,6 +421,15 @@ impl TryFrom<RawOutcome> for Outcome {
 
 pub(crate) fn key(text: OsString) -> Result<Key, Failure> {
     Key::new(text.into_vec()).map_err(|e| Failure::new(Status::InvalidKey, e.to_string()))
+}
+
+pub(crate) fn value_source(value: Option<OsString>, file: Option<PathBuf>) -> Source {
+    match (value, file) {
+        (_, Some(file)) if file.as_os_str() == "-" => Source::Stdin,
+        (_, Some(file)) => Source::File(file),
+        (Some(value), None) => source(value),
+        (None, None) => Source::Pipe,
+    }
 }
 
 pub(crate) fn source(text: OsString) -> Source {

@@ -3,12 +3,13 @@
 use clap::Command;
 
 /// Each heading with its commands. A command that is not named goes under the last heading.
-const GROUPS: [(&str, &str); 7] = [
+const GROUPS: [(&str, &str); 8] = [
     ("Getting started", "dev init chaos shell"),
     (
         "Keys",
         "put get delete cas incr append expire scan batch transact watch lock outcome",
     ),
+    ("Merging keyspaces", "map set"),
     ("Files and backups", "cp import export backup restore"),
     ("Monitoring", "status top ring verify bench"),
     (

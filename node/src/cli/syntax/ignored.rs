@@ -12,6 +12,7 @@ use super::command::{Request, Task};
 use crate::cli::access::token::Token;
 use crate::cli::admin::keyspace::Keyspace;
 use crate::cli::cp::Copy;
+use crate::cli::data::collection::Action;
 use crate::cli::dev::chaos::Chaos;
 use crate::cli::failure::Failure;
 use crate::cli::members::{Node, Setup};
@@ -63,6 +64,7 @@ fn is_destructive(request: &Request) -> bool {
         Request::Node(Node::Invite(invite)) => invite.gone.is_some(),
         Request::Keyspace(task) => changed_by(task).is_some(),
         Request::Copy(copy, _) => matches!(copy, Copy::Up { .. } | Copy::Stdin { .. }),
+        Request::Collection(task) => matches!(task.action, Action::Delete(_)),
         Request::Backup(task) => task.is_destructive(),
         Request::Upgrade(task) => task.is_finish(),
         _ => false,

@@ -12,6 +12,7 @@ pub(crate) mod manual;
 #[cfg(test)]
 mod reference;
 pub(crate) mod servers;
+pub(crate) mod set_alias;
 pub(crate) mod suggestions;
 #[cfg(test)]
 mod tests;

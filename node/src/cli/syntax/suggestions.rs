@@ -5,18 +5,22 @@ use clap::error::{ContextKind, ContextValue, ErrorKind};
 use super::args::Args;
 
 /// Commands of `redis-cli` and `etcdctl`, and what does the same here.
-const COMMANDS: [(&str, &str); 13] = [
+const COMMANDS: [(&str, &str); 17] = [
     ("count", "scan PREFIX --count"),
     ("decr", "incr KEY -1"),
     ("elect", "lock NAME --holder TEXT -- COMMAND"),
     ("endpoint", "status"),
     ("exists", "get KEY --version"),
+    ("hgetall", "map items NAME"),
+    ("hset", "map put NAME FIELD VALUE"),
     ("info", "status"),
     ("keys", "scan PREFIX --keys-only"),
     ("member", "node"),
     ("persist", "expire KEY never"),
     ("ping", "status"),
+    ("sadd", "set add NAME MEMBER"),
     ("setnx", "cas KEY VALUE --if-absent"),
+    ("smembers", "set items NAME"),
     ("ttl", "get KEY --json"),
     ("txn", "cas KEY VALUE --if-version VERSION"),
 ];
