@@ -105,6 +105,7 @@ import { fromJson, toLatin1, toUrl } from "./bytes.js";
  * @property {number} replicas
  * @property {Record<string, number>} regions
  * @property {string} serial
+ * @property {boolean} [merging]
  * @property {string} survives
  * @property {string | null} failover
  * @property {string} read_level

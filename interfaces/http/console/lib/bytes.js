@@ -31,7 +31,12 @@ export function decode(bytes, isCut = false) {
  */
 export function fromJson(text, base64) {
   if (text !== undefined) return encode(text);
-  return Uint8Array.from(atob(base64 ?? ""), (char) => char.charCodeAt(0));
+  return fromLatin1(atob(base64 ?? ""));
+}
+
+/** @param {string} text */
+export function fromLatin1(text) {
+  return Uint8Array.from(text, (char) => char.charCodeAt(0));
 }
 
 /**

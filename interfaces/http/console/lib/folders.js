@@ -1,11 +1,15 @@
 // Shows sorted keys as folders. A skip scan jumps over each folder, however many keys it has.
 
 import { toLatin1 } from "./bytes.js";
+import { cellOf } from "./cells.js";
 
 /** @import { Bytes } from "./bytes.js" */
 
 /** @typedef {{ key: Bytes, len: number }} Entry */
 /** @typedef {Entry & { isFolder: boolean }} Row The key of a folder is its prefix. */
+
+/** In place of separators: each map and set is a folder, even with one key. */
+export const CELLS = "cells";
 
 /**
  * Returns the folders that contain a key, the outermost first.
@@ -13,6 +17,10 @@ import { toLatin1 } from "./bytes.js";
  * @param {string} separators ASCII characters, each of which ends the name of a folder.
  */
 export function foldersOf(key, separators) {
+  if (separators === CELLS) {
+    const cell = cellOf(key);
+    return cell ? [cell.prefix] : [];
+  }
   const chars = [...toLatin1(key)];
   return chars.flatMap((char, at) => (separators.includes(char) ? [key.subarray(0, at + 1)] : []));
 }
@@ -49,6 +57,8 @@ export class Listing {
       const name = folder ? toLatin1(folder) : "";
       if (folder && name === this.#folder) {
         this.rows.splice(-1, 1, { key: folder, len: 0, isFolder: true });
+      } else if (folder && this.#separators === CELLS) {
+        this.rows.push({ key: folder, len: 0, isFolder: true });
       } else {
         this.rows.push({ ...entry, isFolder: false });
       }

@@ -49,5 +49,13 @@ export function readable(session) {
   return session.keyspaces.data?.keyspaces.filter((it) => it.keyspace !== "system");
 }
 
+/**
+ * @param {Session} session
+ * @param {string} keyspace
+ */
+export function isMerging(session, keyspace) {
+  return readable(session)?.find((it) => it.keyspace === keyspace)?.merging ?? false;
+}
+
 export const NO_KEYSPACE =
   "You cannot read any keyspace. Create a token with `dunlin token create NAME --read KEYSPACE`.";

@@ -1,6 +1,7 @@
 // Edits a value. Each write names the version that the user has seen, so none is lost unseen.
+// Maps and sets have no conditions: there the later write wins.
 
-import { address, Failure, json, now, read, send } from "../lib/api.js";
+import { address, atLevel, Failure, json, now, read, send } from "../lib/api.js";
 import { encode, fromHex, toEditable, toHex, toUrl } from "../lib/bytes.js";
 import { button, field, form, h, message, note, offer, put, VERBATIM } from "../lib/dom.js";
 import { showValue } from "./value.js";
@@ -8,10 +9,15 @@ import { showValue } from "./value.js";
 /** @import { Description, Value } from "../lib/api.js" */
 /** @import { Bytes } from "../lib/bytes.js" */
 
-export const IN_DOUBT =
-  "No confirmation came, so the change may or may not have been made. " +
-  "It is safe to try again: that shows what the key holds if it has changed.";
 const NOT_HEX = "This is not hex: write two digits for each byte, such as `00 ff`.";
+
+/** @param {string | undefined} type `map` or `set` in a merging keyspace. */
+export function inDoubt(type) {
+  const advice = type
+    ? "Trying again overrides any change since."
+    : "It is safe to try again: that shows what the key holds if it has changed.";
+  return `No confirmation came, so the change may or may not have been made. ${advice}`;
+}
 
 /** @param {Bytes} bytes */
 function hexLines(bytes) {
@@ -39,15 +45,18 @@ export class Editor {
   #first;
   #keyspace;
   #key;
+  #type;
   #done;
 
   /**
    * @param {string} keyspace
    * @param {Bytes} key
+   * @param {string | undefined} type `map` or `set` in a merging keyspace.
    * @param {Value | undefined} seen
    * @param {(isSaved: boolean) => void} done
    */
-  constructor(keyspace, key, seen, done) {
+  constructor(keyspace, key, type, seen, done) {
+    this.#type = type;
     this.#keyspace = keyspace;
     this.#key = key;
     this.#done = done;
@@ -65,20 +74,21 @@ export class Editor {
       // After a conflict, only the button below the other version writes.
       () => this.#save.disabled || this.#write(seen),
       { class: "stack" },
-      field("Value", this.#text),
+      type !== "set" && field("Value", this.#text),
       h(
         "div",
         { class: "choices" },
-        field("Format", this.#format),
+        type !== "set" && field("Format", this.#format),
         field("Expires in (10m, 30d, never)", this.#ttl),
         h("div", { class: "actions" }, this.#save, cancel),
       ),
+      type && note("The later write wins, even over a change that you have not seen."),
       this.#verdict,
     );
   }
 
   focus() {
-    this.#text.focus();
+    (this.#type === "set" ? this.#ttl : this.#text).focus();
   }
 
   isChanged() {
@@ -123,7 +133,7 @@ export class Editor {
     } catch (error) {
       const failure = Failure.of(error);
       if (failure.status === 412 || failure.code === "NOT_FOUND") await this.#showConflict(body);
-      else this.#tell(failure.isInDoubt ? IN_DOUBT : failure.message);
+      else this.#tell(failure.isInDoubt ? inDoubt(this.#type) : failure.message);
     }
     this.#isSaving = false;
   }
@@ -139,10 +149,12 @@ export class Editor {
     // A read joins attributes of the same name. This brings them exactly.
     /** @type {Description | undefined} */
     const exact = seen?.attributes.length
-      ? await json(`${path}?attributes=true&consistency=serial`, { headers: [condition] })
+      ? await json(`${path}?attributes=true&${atLevel(this.#type ? "" : "serial")}`, {
+          headers: this.#type ? [] : [condition],
+        })
       : undefined;
     const headers = headersOf(exact?.attributes ?? []);
-    headers.set(...condition);
+    if (!this.#type) headers.set(...condition);
     const end = seen?.expires_at_millis;
     const kept = end ? `${Math.max(1, Math.round((end - now()) / 1e3))}s` : seen && "never";
     const ttl = this.#ttl.value.trim() || kept;
@@ -154,7 +166,7 @@ export class Editor {
   async #showConflict(draft) {
     const refused = "Not saved: the key has changed since you read it.";
     try {
-      const theirs = await read(this.#keyspace, this.#key, "serial");
+      const theirs = await read(this.#keyspace, this.#key, this.#type ? "" : "serial");
       const isSame =
         theirs?.value_len === draft.length && theirs.bytes.every((it, at) => it === draft[at]);
       const label = theirs ? "Replace this version with mine" : "Create it with my value";

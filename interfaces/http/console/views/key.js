@@ -2,9 +2,11 @@
 
 import { address, atLevel, Failure, isEncoded, json, mayWrite, read, send } from "../lib/api.js";
 import { unspell } from "../lib/bytes.js";
+import { cellOf } from "../lib/cells.js";
 import { badge, button, card, h, message, note, prose, put, table } from "../lib/dom.js";
 import { bytes, clock, moment, UNKNOWN } from "../lib/format.js";
-import { Editor, IN_DOUBT } from "./editor.js";
+import { isMerging } from "../lib/place.js";
+import { Editor, inDoubt } from "./editor.js";
 import { showValue } from "./value.js";
 
 /** @import { Replica, Value } from "../lib/api.js" */
@@ -43,6 +45,7 @@ export class KeyPanel {
   #session;
   #place;
   #key;
+  #cell;
   #changed;
 
   /**
@@ -55,7 +58,9 @@ export class KeyPanel {
     this.#place = place;
     this.#key = unspell(place.key);
     this.#changed = changed;
-    put(this.#title, place.key);
+    const cell = isMerging(session, place.keyspace) ? cellOf(this.#key) : undefined;
+    this.#cell = cell;
+    put(this.#title, cell ? `${cell.name} › ${cell.field}` : place.key);
     this.#load();
   }
 
@@ -134,7 +139,7 @@ export class KeyPanel {
       return `Changes need the right \`write\` for the keyspace \`${keyspace}\`, which you lack.`;
     }
     const settings = this.#session.keyspaces.data?.keyspaces.find((it) => it.keyspace === keyspace);
-    if (settings?.serial !== "off") return undefined;
+    if (this.#cell || settings?.serial !== "off") return undefined;
     return "This keyspace has `serial` off, so an edit could silently overwrite another write.";
   }
 
@@ -147,15 +152,19 @@ export class KeyPanel {
     const isLarge = value !== undefined && value.value_len > EDITABLE_BYTES;
     const tooLarge = `Values above ${bytes(EDITABLE_BYTES)} are changed with \`dunlin put --file\`.`;
     const remark = obstacle ?? (isLarge && tooLarge);
+    const type = this.#cell?.type;
+    const [create, remove] = type ? ["Add", "Remove"] : ["Create", "Delete"];
     const actions = [
-      button(value ? "Edit" : "Create", () => this.#edit(value), { disabled: Boolean(remark) }),
+      button(value ? "Edit" : create, () => this.#edit(value), { disabled: Boolean(remark) }),
       again,
-      value && button("Download", () => this.#download(value)),
+      value && type !== "set" && button("Download", () => this.#download(value)),
       value &&
-        button("Delete", () => this.#delete(value), { class: "bad", disabled: Boolean(obstacle) }),
+        button(remove, () => this.#delete(value), { class: "bad", disabled: Boolean(obstacle) }),
     ];
     return [
-      ...(value ? showValue(value) : [note("The key has no value.")]),
+      ...(value
+        ? showValue(value, type === "set" ? "It is in the set." : undefined)
+        : [note(type ? `It is not in the ${type}.` : "The key has no value.")]),
       h("div", { class: "actions" }, actions),
       remark && note(prose(remark)),
     ];
@@ -163,10 +172,16 @@ export class KeyPanel {
 
   /** @param {Value | undefined} value */
   #edit(value) {
-    this.#editor = new Editor(this.#place.keyspace, this.#key, value, (isSaved) => {
-      this.#reload(isSaved && message("good", "Saved."));
-      if (isSaved) this.#changed();
-    });
+    this.#editor = new Editor(
+      this.#place.keyspace,
+      this.#key,
+      this.#cell?.type,
+      value,
+      (isSaved) => {
+        this.#reload(isSaved && message("good", "Saved."));
+        if (isSaved) this.#changed();
+      },
+    );
     put(this.#news);
     put(this.#body, this.#editor.element);
     this.#editor.focus();
@@ -176,7 +191,7 @@ export class KeyPanel {
   async #delete(value) {
     if (!confirm(`Delete ${this.#place.key.slice(0, 200)} from ${this.#place.keyspace}?`)) return;
     try {
-      const headers = { "If-Match": `"${value.version}"` };
+      const headers = this.#cell ? undefined : { "If-Match": `"${value.version}"` };
       await send(address("kv", this.#place.keyspace, this.#key), { method: "DELETE", headers });
       this.#reload(message("good", "Deleted."));
       this.#changed();
@@ -184,7 +199,11 @@ export class KeyPanel {
       const failure = Failure.of(error);
       const changed = "Not deleted: the key has changed since you read it. This is what it holds.";
       if (failure.status === 412) this.#reload(message("warn", changed));
-      else put(this.#news, message("bad", failure.isInDoubt ? IN_DOUBT : failure.message));
+      else
+        put(
+          this.#news,
+          message("bad", failure.isInDoubt ? inDoubt(this.#cell?.type) : failure.message),
+        );
     }
   }
 

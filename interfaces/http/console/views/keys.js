@@ -2,13 +2,15 @@
 
 import { atLevel, Failure, json } from "../lib/api.js";
 import { fromJson, spell, toUrl, unspell } from "../lib/bytes.js";
+import { cellOf, keyOf } from "../lib/cells.js";
 import { button, field, form, h, message, note, offer, patch, put, VERBATIM } from "../lib/dom.js";
-import { foldersOf, Listing } from "../lib/folders.js";
+import { CELLS, foldersOf, Listing } from "../lib/folders.js";
 import { bytes, counted } from "../lib/format.js";
 import { consequences } from "../lib/health.js";
-import { link, NO_KEYSPACE, readable } from "../lib/place.js";
+import { isMerging, link, NO_KEYSPACE, readable } from "../lib/place.js";
 import { KeyPanel } from "./key.js";
 
+/** @import { Bytes } from "../lib/bytes.js" */
 /** @import { Page, Session } from "../lib/place.js" */
 
 /** @typedef {{ keyspace: string, prefix: string, level: string, split: string, key: string }} Place */
@@ -25,7 +27,15 @@ const REGIONAL_LEVELS = ["local-one", "local-quorum", "each-quorum", "bounded(10
 /** @param {Place} place */
 function separators({ split }) {
   if (split === "none") return "";
-  return ["/", ":"].includes(split) ? split : "/:";
+  return ["/", ":", CELLS].includes(split) ? split : "/:";
+}
+
+/**
+ * @param {Place} place
+ * @param {Bytes} key
+ */
+function cellAt(place, key) {
+  return place.split === CELLS ? cellOf(key) : undefined;
 }
 
 /**
@@ -38,7 +48,7 @@ function breadcrumbs(place) {
     h("a", { href: link("keys", { ...place, prefix, key: "" }) }, name);
   const inner = foldersOf(unspell(place.prefix), separators(place)).flatMap((it, at, all) => [
     " › ",
-    crumb(spell(it), spell(it.subarray(all[at - 1]?.length ?? 0))),
+    crumb(spell(it), cellAt(place, it)?.name ?? spell(it.subarray(all[at - 1]?.length ?? 0))),
   ]);
   return h(
     "p",
@@ -87,13 +97,20 @@ class KeyList {
     this.#place = place;
     const items = this.#listing.rows.map(({ key: raw, len, isFolder }) => {
       const key = spell(raw);
+      const cell = cellAt(place, raw);
       if (isFolder) {
         const href = link("keys", { ...place, prefix: key, key: "" });
-        const parts = [h("span", { class: "key" }, key), h("small", {}, "folder ›")];
+        const parts = [
+          h("span", { class: "key" }, cell?.name ?? key),
+          h("small", {}, `${cell?.type ?? "folder"} ›`),
+        ];
         return h("li", {}, h("a", { href, class: "folder" }, parts));
       }
       const href = link("keys", { ...place, key });
-      const parts = [h("span", { class: "key" }, key), h("small", {}, bytes(len))];
+      const parts = [
+        h("span", { class: "key" }, cell?.field ?? key),
+        cell?.type !== "set" && h("small", {}, bytes(len)),
+      ];
       return h("li", {}, h("a", { href, "aria-current": key === place.key && "true" }, parts));
     });
     patch(this.#items, items);
@@ -142,10 +159,15 @@ class KeyList {
       }
       const { rows, next } = this.#listing;
       const folders = rows.filter((it) => it.isFolder).length;
-      const found = [
-        folders > 0 && `${counted(folders, "folder")} and `,
-        counted(rows.length - folders, "key"),
-      ];
+      const type = cellAt(this.#place, unspell(this.#place.prefix))?.type;
+      const noun = type ? (type === "set" ? "member" : "field") : "collection";
+      const found =
+        this.#place.split === CELLS
+          ? counted(rows.length, noun)
+          : [
+              folders > 0 && `${counted(folders, "folder")} and `,
+              counted(rows.length - folders, "key"),
+            ];
       const remarks = [next && " so far", !this.#isSorted && ", in no particular order"];
       put(this.#state, note(found, remarks));
       if (movesFocus) this.#items.querySelectorAll("a")[first]?.focus();
@@ -161,8 +183,12 @@ class KeyList {
  * @returns {Page}
  */
 export function keys(session) {
-  const [keyspace, level, split] = [h("select"), h("select"), h("select")];
+  const [keyspace, level, split, type] = [h("select"), h("select"), h("select"), h("select")];
   const text = h("input", { ...VERBATIM, class: "key", placeholder: "user:" });
+  const [name, item] = [0, 1].map(() => h("input", { ...VERBATIM, class: "key" }));
+  offer(type, [["", "any"], ["map"], ["set"]], "");
+  const forKeys = [field("Folders at", split), field("Prefix or key", text)];
+  const forCells = [field("Type", type), field("Name", name), field("Field or member", item)];
   const listed = h("section", { class: "card", "aria-label": "List" });
   const opened = h("div", { class: "stack opened" });
   const [remarks, path] = [h("div"), h("div")];
@@ -181,7 +207,18 @@ export function keys(session) {
   /** @param {Place} next */
   const show = (next) => {
     const before = place;
-    place = next;
+    const hasCells = isMerging(session, next.keyspace);
+    place = { ...next, split: hasCells ? CELLS : next.split.replace(CELLS, "") };
+    for (const it of forKeys) it.hidden = hasCells;
+    for (const it of forCells) it.hidden = !hasCells;
+    opener.textContent = hasCells ? "Open" : "Open key";
+    const cell = cellAt(place, unspell(place.prefix));
+    if (cell || !place.prefix)
+      [type.value, name.value, item.value] = [
+        cell?.type ?? "",
+        cell?.name ?? "",
+        cell?.field ?? "",
+      ];
     if (!place.keyspace) return;
     const isMoved = place.keyspace !== before.keyspace || place.level !== before.level;
     if (place.prefix !== before.prefix) text.value = place.prefix;
@@ -189,7 +226,9 @@ export function keys(session) {
     patch(path, place.prefix && breadcrumbs(place));
     list?.show(place);
     panel = place.key ? new KeyPanel(session, place, relist) : undefined;
-    const hint = "Choose a key, or type its name and open it. That also creates a new one.";
+    const hint = hasCells
+      ? "Choose a map or set. To add to one, or to create one, type a field or member and open it."
+      : "Choose a key, or type its name and open it. That also creates a new one.";
     put(opened, panel?.element ?? h("div", { class: "card empty" }, note(hint)));
     if (place.key !== before.key) panel?.focus();
   };
@@ -200,23 +239,30 @@ export function keys(session) {
     if (target === link("keys", place)) relist();
     else location.hash = target;
   };
-  const open = () => (text.value ? go({ key: spell(unspell(text.value)) }) : text.focus());
+  /** @param {string} field */
+  const typed = (field) => name.value && keyOf({ name: name.value, type: type.value, field });
+  const opener = button("Open key", () => {
+    const missing = (place.split === CELLS ? [type, name, item] : [text]).find((it) => !it.value);
+    if (missing) missing.focus();
+    else if (place.split === CELLS) go({ prefix: typed(""), key: typed(item.value) });
+    else go({ key: spell(unspell(text.value)) });
+  });
   keyspace.addEventListener("change", () => go({ keyspace: keyspace.value, key: "" }));
   level.addEventListener("change", () => go({ level: level.value }));
   split.addEventListener("change", () => go({ split: split.value }));
 
   const choices = form(
-    () => go({ prefix: text.value }),
+    () => go({ prefix: place.split === CELLS ? typed(item.value) : text.value }),
     { class: "card choices" },
     field("Keyspace", keyspace),
     field("Read at", level),
-    field("Folders at", split),
-    field("Prefix or key", text),
+    forKeys,
+    forCells,
     h(
       "div",
       { class: "actions" },
       h("button", { type: "submit", class: "primary" }, "List"),
-      button("Open key", open),
+      opener,
     ),
   );
   const browser = h("div", { class: "browser" }, listed, opened);
@@ -239,6 +285,8 @@ export function keys(session) {
     draw() {
       const all = readable(session);
       if (!place.keyspace && all?.length) show({ ...place, keyspace: all[0].keyspace });
+      // A link can open before the keyspaces are known.
+      if (isMerging(session, place.keyspace) !== (place.split === CELLS)) show(place);
       choices.hidden = browser.hidden = !place.keyspace;
       const failure = !place.keyspace && session.keyspaces.failure;
       patch(
@@ -252,7 +300,7 @@ export function keys(session) {
       const names = new Set([...(all?.map((it) => it.keyspace) ?? []), place.keyspace]);
       offer(
         keyspace,
-        [...names].map((it) => [it]),
+        [...names].map((it) => [it, isMerging(session, it) ? `${it} (merging)` : it]),
         place.keyspace,
       );
       const regions = new Set(session.cluster.data?.nodes.map((it) => it.region));

@@ -1,6 +1,6 @@
 // Each keyspace with its use and quotas, its repair lag and its last backup.
 
-import { facts, h, message, patch } from "../lib/dom.js";
+import { badge, facts, h, message, patch } from "../lib/dom.js";
 import { bytes, count, millis, nodeList, UNKNOWN } from "../lib/format.js";
 import { consequences, repairLag } from "../lib/health.js";
 import { link, NO_KEYSPACE, readable } from "../lib/place.js";
@@ -53,7 +53,12 @@ function describe(session, it) {
   return h(
     "section",
     { class: "card keyspace", "aria-label": keyspace },
-    h("h2", {}, h("a", { href: link("keys", { keyspace }) }, keyspace)),
+    h(
+      "h2",
+      {},
+      h("a", { href: link("keys", { keyspace }) }, keyspace),
+      it.merging && [" ", badge("info", "merging")],
+    ),
     consequences(cluster.data, keyspace).map(({ tone, text }) => message(tone, text)),
     h(
       "div",

@@ -21,7 +21,7 @@ function reveal(text) {
 }
 
 /** @param {Value} value */
-export function showValue(value) {
+export function showValue(value, ifEmpty = "The value is empty.") {
   const start = value.bytes.subarray(0, TEXT_BYTES);
   const text = decode(start, start.length < value.value_len);
   const isText = text !== undefined && !text.includes("\0");
@@ -35,7 +35,7 @@ export function showValue(value) {
   ]);
   return [
     shown.length > 0 && h("pre", attributes, isText ? reveal(text) : dump(shown)),
-    value.value_len === 0 && note("The value is empty."),
+    value.value_len === 0 && note(ifEmpty),
     shown.length < value.value_len &&
       note(shown.length ? `Only the first ${bytes(shown.length)} are shown.` : "It is not shown."),
     facts([

@@ -25,7 +25,7 @@ const FILES: &[(&str, &str)] = files!(
     "index.html" "icon.svg" "style.css"
     "main.js"
     "lib/api.js" "lib/bytes.js" "lib/chart.js" "lib/dom.js" "lib/folders.js" "lib/format.js"
-    "lib/health.js" "lib/history.js" "lib/place.js"
+    "lib/cells.js" "lib/health.js" "lib/history.js" "lib/place.js"
     "views/editor.js" "views/key.js" "views/keys.js" "views/keyspaces.js" "views/nodes.js"
     "views/overview.js" "views/ring.js" "views/sign-in.js" "views/traffic.js" "views/value.js"
     "vendor/uPlot.iife.min.js" "vendor/uPlot.min.css" "vendor/uPlot.LICENSE"
