@@ -13,7 +13,12 @@ from fleet import Fleet
 from guide import ask, await_ready, blocks, follow, refused
 
 # What the plan must announce for each keyspace.
-PLAN = {"money": "available", "halves": "below-quorum", "ledger": "home", "carts": "local-levels"}
+PLAN = {
+    "money": "available",
+    "halves": "below-quorum",
+    "ledger": "home",
+    "profiles": "local-levels",
+}
 PHASE_SECONDS = 5
 
 

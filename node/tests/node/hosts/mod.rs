@@ -265,8 +265,8 @@ fn cluster_gets_a_second_region_and_a_witness() {
     (1..=3).for_each(|host| network.unplug(host, true));
     let dunlin = "dunlin --context context.toml --at 10.0.0.4:7400";
     for command in [
-        "put a 1 --keyspace carts --level local-quorum",
-        "keyspace alter carts --ttl 1d",
+        "put a 1 --keyspace profiles --level local-quorum",
+        "keyspace alter profiles --ttl 1d",
     ] {
         network.sh(0, &patiently(&format!("{dunlin} {command}")));
     }
