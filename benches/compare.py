@@ -59,6 +59,8 @@ PARTS = {
     "cassandra": Part(database_parts.cassandra, JAVA, "peer-load", minutes=180),
     "cassandra-synced": Part(database_parts.cassandra_synced, JAVA, "peer-load", minutes=120),
     "etcd": Part(database_parts.etcd, ("go",), "peer-load", minutes=45),
+    "transactions": Part(database_parts.transactions, ("go",), "peer-load"),
+    "maps": Part(database_parts.maps, helper="peer-load"),
     "redis": Part(peer_parts.redis, ("valkey-server", "kvrocks"), minutes=40),
     "garage": Part(peer_parts.garage, ("garage", "wrk", "curl")),
     "engine": Part(peer_parts.engine, helper="engine", minutes=40),
@@ -217,6 +219,8 @@ def arguments() -> argparse.Namespace:
     action.add_argument("--only", nargs="+", choices=PARTS, metavar="PART", help=only)
     action.add_argument("--write", action="store_true", help="only write pages from stored results")
     switch("--partial", help="write the pages even if parts are missing, and say so there")
+    amendable = " or ".join(pages.AMENDABLE)
+    switch("--amend", help=f"with --only {amendable}: put these sections into the existing page")
     switch("--allow-busy", help="start on a busy machine, and say so on the page")
     add("--commit", help="the commit that the binaries were built from (default: HEAD)")
     limit = "time limit of each part (default: 20 to 180, by part and sizes)"
@@ -234,6 +238,8 @@ def arguments() -> argparse.Namespace:
         meaning = f"{it.metadata['help']} (default: {it.default}; large: {getattr(LARGE, it.name)})"
         group.add_argument(flags[it.name], type=int, metavar="N", help=meaning)
     options = parser.parse_args()
+    if options.amend and not set(options.only or PARTS) <= set(pages.AMENDABLE):
+        parser.error(f"--amend needs --only with {amendable}")
     given = {it: vars(options)[it] for it in flags if vars(options)[it] is not None}
     for name, value in given.items():
         if value < getattr(QUICK, name):
@@ -254,7 +260,10 @@ def main() -> None:
     failed = [] if options.write else measure(options, folder)
     stored = results.load(folder)
     missing = [it for it in DEFAULTS if it not in stored]
-    if stored and (options.partial or not missing):
+    if options.amend:
+        measured = {it: stored[it] for it in options.only if it not in failed}
+        pages.amend(measured, folder if options.quick else ROOT)
+    elif stored and (options.partial or not missing):
         pages.write(stored, missing, folder if options.quick else ROOT)
     else:
         print(f"\nNo pages were written, because {folder} lacks: {' '.join(missing)}")

@@ -20,7 +20,7 @@ import growth
 from cassandra import VERSION, Cassandra
 from dunlin_dev import Cluster
 from peers import Etcd, version
-from plan import Figures, Plan, ratio, row
+from plan import KEYS, Figures, Plan, ratio, row
 
 CLIENTS = 128
 VALUE_BYTES = 1_000
@@ -75,7 +75,7 @@ class Comparison:
         if store == OURS:
             order = ["--unsorted"] if work == "ycsb-e" and self.peer == "cassandra" else []
             return self.cluster.ask("bench", *words, *order)
-        return json.loads(subprocess.check_output([*map(str, self.peer_load), *words], text=True))
+        return report_of(*self.peer_load, *words)
 
     def warm_up(self, workloads: list[str], seconds: int) -> None:
         """Stores the keys, and keeps the peer busy for about so long."""
@@ -218,3 +218,61 @@ def etcd(plan: Plan) -> Figures:
         name = "Compare-and-set, 16 clients, one key"
         both.measure(name, lambda store: both.run(store, "cas", "--hot", clients=16))
         return both.figures(version(peer.program))
+
+
+def dunlin_load(plan: Plan, cluster: Cluster) -> list[object]:
+    """Returns the command that sends the helper's load to Dunlin."""
+    nodes = [f"--node={cluster.data}/context.toml={it}" for it in growth.pids(cluster)]
+    return [plan.helper, "--peer=dunlin", *nodes]
+
+
+def report_of(*words: object) -> Report:
+    return json.loads(subprocess.check_output([*map(str, words)], text=True))
+
+
+def transactions(plan: Plan) -> Figures:
+    with plan.cluster(keys=0) as (cluster, folder):
+        peer = Etcd(folder, cluster.processes)
+        both = Comparison(plan, cluster, "etcd", peer.nodes)
+        commands = [dunlin_load(plan, cluster), [*both.peer_load]]
+
+        def run(keys: int, clients: int, store: int, *flags: str) -> Report:
+            sizes = ["--keys", keys, "--clients", clients, "--seconds", plan.sizes.peer_seconds]
+            return report_of(*commands[store], "transfer", *sizes, *flags)
+
+        def measure(keys: int, clients: int, goal: str) -> None:
+            # The warm-up opens the accounts.
+            for store in (OURS, THEIRS):
+                run(keys, clients, store)
+            name = f"{keys:,} keys, {clients} clients"
+            both.measure(name, lambda store: run(keys, clients, store, "--stored"))
+            both.rows[-1] += f" {goal} |"
+
+        measure(min(CAS_KEYS, plan.sizes.peer_keys), CLIENTS, "1.0")
+        measure(2, 16, "None")
+        return both.figures(version(peer.program))
+
+
+def maps(plan: Plan) -> Figures:
+    keys = min(KEYS, plan.sizes.peer_keys) // 10 * 10
+    with plan.cluster(keys=0) as (cluster, _):
+        command = [*dunlin_load(plan, cluster), "--keys", keys, "--seconds", plan.sizes.seconds]
+        report_of(*command, "load")
+        report_of(*command, "load", "--maps")
+
+        def rate(*words: str) -> float:
+            told = report_of(*command, *words, "--stored", "--seed", random.getrandbits(32))
+            if told["errors"]:
+                sys.exit(f"requests of {words} have failed: {told['errors']}")
+            return float(told["per_second"])
+
+        def measure(name: str, goal: str, *words: str) -> str:
+            both = partial(rate, *words, "--maps"), partial(rate, *words)
+            return f"{plan.in_turns(name, *both)} {goal} |"
+
+        rows = [
+            measure("Update a field, or put", "0.9", "put"),
+            measure("Read ten fields, or get", "0.3", "get"),
+            measure("The same, with unbatched gets", "0.3", "get", "--no-auto-batch"),
+        ]
+        return {"rows": rows, "keys": keys}

@@ -12,6 +12,10 @@ from pathlib import Path
 from plan import ROOT, Figures, cells, row
 from results import Result, check_alike
 
+PAGE = "docs/BENCHMARKS.md"
+# These parts fill a whole section, and affect no other file.
+AMENDABLE = ["transactions", "maps"]
+
 REDIS_HEADLINES = {
     "`SET` at `quorum`": "quorum SET",
     "`GET` at `quorum`": "quorum GET",
@@ -170,7 +174,7 @@ def render(results: dict[str, Result], missing: list[str]) -> dict[str, str]:
     )
     if count != 1:
         sys.exit("README.md needs one section `## Performance`, followed by another section")
-    return files | {"README.md": readme, "docs/BENCHMARKS.md": "\n\n".join(page) + "\n"}
+    return files | {"README.md": readme, PAGE: "\n\n".join(page) + "\n"}
 
 
 def write(results: dict[str, Result], missing: list[str], root: Path) -> None:
@@ -178,3 +182,23 @@ def write(results: dict[str, Result], missing: list[str], root: Path) -> None:
         (root / name).parent.mkdir(exist_ok=True)
         (root / name).write_text(text)
         print(f"wrote {root / name}")
+
+
+def amended(page: str, part: str, result: Result) -> str:
+    """Adds or replaces the section of an `AMENDABLE` part, which then states its own setup."""
+    setup = "This section is from commit {commit:.8}, on a {machine}."
+    setup += " **Other work disturbed it.**" if result.was_busy else ""
+    text = f"{section(part, result)}\n\n{filled(setup, vars(result))}\n\n"
+    head, *rest = re.split(r"(?m)^(?=## )", page)
+    by_heading = {it.partition("\n")[0]: it for it in [*rest, text]}
+    order = "".join(templates().values()).splitlines()
+    return head + "".join(by_heading[it] for it in sorted(by_heading, key=order.index))
+
+
+def amend(results: dict[str, Result], root: Path) -> None:
+    page = (ROOT / PAGE).read_text()
+    for part, result in results.items():
+        page = amended(page, part, result)
+    (root / PAGE).parent.mkdir(parents=True, exist_ok=True)
+    (root / PAGE).write_text(page)
+    print(f"wrote {root / PAGE}")

@@ -66,6 +66,15 @@ def test_a_doubtful_row_may_be_the_worst_but_never_the_best() -> None:
     )
 
 
+def test_amending_replaces_one_section_and_names_its_commit() -> None:
+    before, after = "# Benchmarks\n\n## etcd\n\nA\n\n", "## Garage\n\nB\n"
+    page = pages.amended(before + after, "maps", measured({"Old": "1"}, keys=10))
+    page = pages.amended(page, "maps", measured({"New": "1"}, keys=10))
+    assert page.startswith(f"{before}## Maps")
+    assert page.endswith(f"commit aaaaaaaa, on a 2-core VM.\n\n{after}")
+    assert "| New |" in page and "| Old |" not in page
+
+
 def test_every_part_has_a_section() -> None:
     assert pages.templates().keys() == {"lead", "readme", "head", *compare.PARTS}
 

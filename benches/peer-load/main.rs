@@ -1,9 +1,12 @@
 //! The load of `dunlin bench`, sent to etcd or Cassandra. It takes the same options, and prints the
-//! figures that the scripts need as `dunlin bench --json` does.
+//! figures that the scripts need as `dunlin bench --json` does. It also has transfers and maps,
+//! which it sends to Dunlin too.
 
 #[cfg(feature = "cassandra")]
 mod cassandra;
+mod dunlin;
 mod etcd;
+mod transfers;
 
 use std::error::Error;
 use std::fs;
@@ -13,10 +16,16 @@ use std::time::Duration;
 
 use clap::Parser;
 use dunlin_client::load::{Failed, Load, Pattern, Plan, Store, Workload, YCSB};
-use dunlin_client::{Stamp, Status};
+use dunlin_client::{Client, Stamp, Status};
 use serde_json::{Map, Value, json};
 
-pub(crate) type Result<T> = std::result::Result<T, Box<dyn Error + Send + Sync>>;
+use transfers::{Bank, Transfers};
+
+// The allocator of `dunlin bench`.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
+pub(crate) type Result<T, E = Box<dyn Error + Send + Sync>> = std::result::Result<T, E>;
 
 /// The version that was read or written, or else the current version of a key whose condition does
 /// not hold. An absent key has version 0.
@@ -25,10 +34,12 @@ type Outcome = std::result::Result<i64, i64>;
 /// Send a workload of `dunlin bench` to a peer. `dunlin bench --help` explains the shared options
 #[derive(Parser, Debug)]
 struct Options {
+    /// A workload of `dunlin bench`, or `transfer`
     workload: String,
     #[arg(long)]
     peer: Peer,
-    /// A node's client address and process id. Repeat it for each node
+    /// A node's client address and process id. Repeat it for each node. For Dunlin, the address is
+    /// the context file
     #[arg(long = "node", value_name = "ADDRESS=PID", required = true, value_parser = node)]
     nodes: Vec<(String, String)>,
     #[arg(long, default_value_t = 64)]
@@ -47,6 +58,11 @@ struct Options {
     value_size: usize,
     #[arg(long)]
     hot: bool,
+    #[arg(long)]
+    no_auto_batch: bool,
+    /// With Dunlin: put a field of a map, or get all ten. --keys must be a multiple of ten
+    #[arg(long)]
+    maps: bool,
     #[arg(long, default_value = "5s", value_parser = humantime::parse_duration)]
     timeout: Duration,
     /// Let Cassandra's driver also send a plain request to the next replica after this time
@@ -57,6 +73,7 @@ struct Options {
 
 #[derive(clap::ValueEnum, Clone, Copy, Debug)]
 enum Peer {
+    Dunlin,
     Etcd,
     #[cfg(feature = "cassandra")]
     Cassandra,
@@ -65,6 +82,10 @@ enum Peer {
 impl Options {
     fn addresses(&self) -> impl Iterator<Item = &str> + Clone {
         self.nodes.iter().map(|(address, _)| address.as_str())
+    }
+
+    fn transfers(&self) -> bool {
+        self.workload == "transfer"
     }
 
     fn only_loads(&self) -> bool {
@@ -82,7 +103,22 @@ fn node(text: &str) -> Result<(String, String)> {
 pub(crate) async fn main() -> Result<()> {
     let options = Options::parse();
     let object = match options.peer {
-        Peer::Etcd => measure(etcd::Etcd::connect(&options).await?, &options).await?,
+        Peer::Dunlin => {
+            let client = Client::from_context(&options.nodes[0].0).await?;
+            if options.no_auto_batch {
+                client.disable_auto_batching();
+            }
+            if options.maps {
+                measure(dunlin::Maps::open(&client).await?, &options).await?
+            } else {
+                measure_bank(client, &options).await?
+            }
+        }
+        Peer::Etcd => measure_bank(etcd::Etcd::connect(&options).await?, &options).await?,
+        #[cfg(feature = "cassandra")]
+        Peer::Cassandra if options.transfers() => {
+            return Err("transfer needs dunlin or etcd".into());
+        }
         #[cfg(feature = "cassandra")]
         Peer::Cassandra => {
             let store = Box::pin(cassandra::Cassandra::connect(&options)).await?;
@@ -93,10 +129,24 @@ pub(crate) async fn main() -> Result<()> {
     Ok(())
 }
 
+async fn measure_bank(bank: impl Bank, options: &Options) -> Result<Value> {
+    if !options.transfers() {
+        return measure(bank, options).await;
+    }
+    let accounts = options
+        .keys
+        .filter(|it| *it > 1)
+        .ok_or("transfer needs --keys of at least 2")?;
+    let transfers = Transfers { bank, accounts };
+    let report = measure(transfers.clone(), options).await?;
+    transfers.audit().await?;
+    Ok(report)
+}
+
 async fn measure(store: impl Store, options: &Options) -> Result<Value> {
     let (workload, pattern) = match YCSB.iter().find(|it| it.0 == options.workload) {
         Some(&(_, workload, pattern)) => (workload, pattern),
-        None if options.only_loads() => (Workload::Get, Pattern::default()),
+        None if options.only_loads() || options.transfers() => (Workload::Get, Pattern::default()),
         None => (options.workload.parse()?, Pattern::default()),
     };
     let defaults = Plan::new(workload);

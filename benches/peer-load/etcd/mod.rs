@@ -11,6 +11,7 @@ use bytes::Bytes;
 use dunlin_client::load::{Failed, Request, Store};
 use dunlin_client::{Level, Stamp};
 
+use super::transfers::Bank;
 use super::{Options, Outcome, Result, answer};
 use connection::Connection;
 use message::{
@@ -32,8 +33,29 @@ pub(crate) struct Etcd {
 enum Swapped {
     /// It was applied, and made this revision.
     Yes(i64),
-    /// The key has this value instead, if any.
-    No(Option<KeyValue>),
+    /// The keys have these values instead.
+    No(Vec<KeyValue>),
+}
+
+fn read_of(key: &Bytes) -> RequestOp {
+    let range = Some(RangeRequest {
+        key: key.clone(),
+        range_end: Bytes::new(),
+    });
+    RequestOp { range, put: None }
+}
+
+/// Returns what a transaction has read. An absent key has revision 0.
+fn values_in(answer: TxnResponse) -> Vec<KeyValue> {
+    let found = answer.responses.into_iter().map(|it| it.range?.kvs.pop());
+    found.map(Option::unwrap_or_default).collect()
+}
+
+fn number_in(found: &KeyValue) -> Result<i64> {
+    match found.mod_revision {
+        0 => Ok(0),
+        _ => Ok(std::str::from_utf8(&found.value)?.parse()?),
+    }
 }
 
 impl Etcd {
@@ -77,46 +99,50 @@ impl Etcd {
         Ok(Ok(first.ok_or("a key is missing")?.mod_revision))
     }
 
-    /// Stores a value if the key has this revision, which is 0 for an absent key. A failure brings
-    /// the current value, as in etcd's own package for transactions.
-    async fn swap(&self, key: Bytes, revision: i64, value: Bytes) -> Result<Swapped> {
-        let compare = Compare {
-            target: Compare::MOD,
-            key: key.clone(),
-            mod_revision: Some(revision),
-        };
-        let range = Some(RangeRequest {
-            key: key.clone(),
-            range_end: Bytes::new(),
-        });
-        let put = Some(PutRequest { key, value });
+    /// Reads keys atomically. A transaction without writes bypasses etcd's log.
+    async fn read_all(&self, keys: &[Bytes]) -> Result<Vec<KeyValue>> {
         let request = TxnRequest {
-            compare: vec![compare],
-            success: vec![RequestOp { range: None, put }],
-            failure: vec![RequestOp { range, put: None }],
+            success: keys.iter().map(read_of).collect(),
+            ..TxnRequest::default()
         };
+        Ok(values_in(self.connection().call("Txn", &request).await?))
+    }
+
+    /// Stores values if their keys have these revisions. A failure brings the current values, as
+    /// in etcd's own package for transactions.
+    async fn swap(&self, writes: Vec<(Bytes, i64, Bytes)>) -> Result<Swapped> {
+        let mut request = TxnRequest::default();
+        for (key, revision, value) in writes {
+            request.compare.push(Compare {
+                target: Compare::MOD,
+                key: key.clone(),
+                mod_revision: Some(revision),
+            });
+            request.failure.push(read_of(&key));
+            let put = Some(PutRequest { key, value });
+            request.success.push(RequestOp { range: None, put });
+        }
         let answer: TxnResponse = self.connection().call("Txn", &request).await?;
         if answer.succeeded {
             return Ok(Swapped::Yes(answer.header.unwrap_or_default().revision));
         }
-        let found = answer.responses.into_iter().next().and_then(|r| r.range);
-        Ok(Swapped::No(found.and_then(|r| r.kvs.into_iter().next())))
+        Ok(Swapped::No(values_in(answer)))
     }
 
-    /// Adds one to a number, or fails with the current revision if a condition does not hold.
-    async fn increment(&self, key: Bytes) -> Result<i64> {
-        let mut found = self.read(key.clone()).await?;
+    /// Adds to numbers atomically, unless one would become negative.
+    async fn add(&self, keys: &[Bytes], amounts: &[i64]) -> Result<Outcome> {
+        let mut found = self.read_all(keys).await?;
         loop {
-            let (revision, number) = match &found {
-                Some(found) => (
-                    found.mod_revision,
-                    std::str::from_utf8(&found.value)?.parse()?,
-                ),
-                None => (0, 0_i64),
-            };
-            let sum = (number + 1).to_string().into();
-            match self.swap(key.clone(), revision, sum).await? {
-                Swapped::Yes(revision) => return Ok(revision),
+            let mut writes = Vec::new();
+            for ((key, amount), found) in keys.iter().zip(amounts).zip(&found) {
+                let sum = number_in(found)? + amount;
+                if sum < 0 {
+                    return Ok(Err(found.mod_revision));
+                }
+                writes.push((key.clone(), found.mod_revision, sum.to_string().into()));
+            }
+            match self.swap(writes).await? {
+                Swapped::Yes(revision) => return Ok(Ok(revision)),
                 Swapped::No(current) => found = current,
             }
         }
@@ -139,14 +165,24 @@ impl Etcd {
                 value,
             } => {
                 let expected = i64::try_from(version.to_bits())?;
-                match self.swap(key, expected, value).await? {
+                match self.swap(vec![(key, expected, value)]).await? {
                     Swapped::Yes(revision) => revision,
-                    Swapped::No(found) => return Ok(Err(found.unwrap_or_default().mod_revision)),
+                    Swapped::No(found) => return Ok(Err(found[0].mod_revision)),
                 }
             }
-            Request::Increment { key } => self.increment(key).await?,
+            Request::Increment { key } => return self.add(&[key], &[1]).await,
         };
         Ok(Ok(revision))
+    }
+}
+
+impl Bank for Etcd {
+    async fn transfer(&self, from: Bytes, to: Bytes) -> Result<Stamp, Failed> {
+        answer(self.timeout, self.add(&[from, to], &[-1, 1])).await
+    }
+
+    async fn sum(&self, keys: &[Bytes]) -> Result<i64> {
+        self.read_all(keys).await?.iter().map(number_in).sum()
     }
 }
 
