@@ -78,7 +78,7 @@ func (w *web) do(c call) result {
 		return result{outcome: unknown}
 	case status < 300:
 		w.etag = response.Header.Get("ETag")
-		return result{done, string(body)}
+		return result{outcome: done, value: string(body)}
 	case status == http.StatusNotFound && c.verb == read:
 		return result{outcome: done}
 	case status == http.StatusPreconditionFailed || status == http.StatusNotFound:
@@ -104,6 +104,11 @@ func newResp(address, readLevel string) resp {
 func (r resp) do(c call) result {
 	connection, words := r.writer, []any{"SET", c.key, c.value}
 	switch {
+	case c.items != nil:
+		words = []any{"MSET"}
+		for _, it := range c.items {
+			words = append(words, it.Key, it.Value)
+		}
 	case c.verb == read:
 		connection, words = r.reader, []any{"GET", c.key}
 	case c.verb == swap && c.expected == "":
@@ -115,7 +120,7 @@ func (r resp) do(c call) result {
 	_, isReply := errors.AsType[redis.Error](err)
 	switch {
 	case err == nil || err == redis.Nil && c.verb == read:
-		return result{done, value}
+		return result{outcome: done, value: value}
 	case err == redis.Nil:
 		return result{outcome: mismatch}
 	case redis.HasErrorPrefix(err, "TRYAGAIN") || redis.HasErrorPrefix(err, "OOM"):

@@ -1,5 +1,6 @@
 // Records histories of registers through HTTP, S3 and Redis at every node, and has Porcupine check
-// that they are linearizable. Run it under `dunlin chaos run`.
+// that they are linearizable. Run it under `dunlin chaos run`. With -transactions, a history covers
+// several keys, which shows strict serializability.
 //
 // The exit code is 3 if a history is not linearizable, and 1 if the run proves nothing.
 package main
@@ -13,6 +14,7 @@ import (
 	"math/rand/v2"
 	"net/http"
 	"os"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -21,11 +23,11 @@ import (
 	"github.com/redis/go-redis/v9/logging"
 )
 
-// The search is exponential in a key's calls in doubt, so the clients move on to new keys.
-const turnsPerKey = 40
+// The search is exponential in a group's calls in doubt, so the clients move on to new groups.
+const turnsPerGroup = 40
 
-// They share this many keys at a time, so that a key's calls span the start or end of a fault.
-const activeKeys = 8
+// They share this many groups at a time, so that a history spans the start or end of a fault.
+const activeGroups = 8
 
 type recorder struct {
 	sync.Mutex
@@ -41,6 +43,12 @@ func must[T any](value T, err error) T {
 	return value
 }
 
+func (r *recorder) count(event string) {
+	r.Lock()
+	defer r.Unlock()
+	r.counts[event]++
+}
+
 func (r *recorder) do(id int, through client, c call) result {
 	began := time.Since(r.began)
 	result := through.do(c)
@@ -53,22 +61,22 @@ func (r *recorder) do(id int, through client, c call) result {
 	r.counts[fmt.Sprintf("%s/%s/%s", c.via, c.verb, result.outcome)]++
 	// A refused write stays out, so a read of its value is a violation.
 	if result.outcome == done || result.outcome != refused && c.verb != read {
-		r.histories[c.key] = append(r.histories[c.key], porcupine.Operation{
+		group, _, _ := strings.Cut(c.key, ".")
+		r.histories[group] = append(r.histories[group], porcupine.Operation{
 			ClientId: id, Input: c, Call: int64(began), Output: result, Return: int64(ended),
 		})
 	}
 	return result
 }
 
-func (r *recorder) turn(id int, through client, via string, turn int64) result {
-	key := fmt.Sprint("r", turn/(turnsPerKey*activeKeys), "-", rand.IntN(activeKeys))
-	value, choice := fmt.Sprint("v", turn), rand.IntN(3)
+func (r *recorder) turn(id int, through client, via, key string) result {
+	value, choice := newValue(), rand.IntN(3)
 	if choice == 0 {
-		return r.do(id, through, call{via, key, write, "", value})
+		return r.do(id, through, call{via, key, write, "", value, nil})
 	}
-	found := r.do(id, through, call{via, key, read, "", ""})
+	found := r.do(id, through, call{via, key, read, "", "", nil})
 	if choice == 1 && found.outcome == done {
-		return r.do(id, through, call{via, key, swap, found.value, value})
+		return r.do(id, through, call{via, key, swap, found.value, value, nil})
 	}
 	return found
 }
@@ -76,6 +84,8 @@ func (r *recorder) turn(id int, through client, via string, turn int64) result {
 func main() {
 	readLevel := flag.String("reads", "serial", "consistency level of reads")
 	duration := flag.Duration("for", 30*time.Second, "length of the run")
+	transacts := flag.Bool("transactions", false, "also run transactions on the keys")
+	splits := flag.Bool("split", false, "send a transaction's puts one by one, which is not atomic")
 	flag.Parse()
 	logging.Disable()
 	var cluster struct {
@@ -87,6 +97,28 @@ func main() {
 		began: time.Now(), histories: map[string][]porcupine.Operation{}, counts: map[string]int{},
 	}
 	interfaces := []string{"http", "s3", "redis"}
+	t, keys := transactor{splits: *splits, count: r.count}, 1
+	for _, node := range cluster.Nodes {
+		t.nodes = append(t.nodes, node.HTTP)
+	}
+	var required []string
+	require := func(via, kinds string) {
+		for kind := range strings.FieldsSeq(kinds) {
+			required = append(required, via+"/"+kind)
+		}
+	}
+	for _, via := range interfaces {
+		require(via, "read/done write/done swap/done")
+		if !*transacts {
+			require(via, "swap/mismatch write/unknown")
+		}
+	}
+	if *transacts {
+		keys = groupKeys
+		require("mset", "write/done")
+		require("transact", "read/done write/done swap/done swap/mismatch resent/done asked/refused")
+		require("transact", "transfer/done transfer/mismatch transfer/unknown")
+	}
 	var turns atomic.Int64
 	var running sync.WaitGroup
 	for n, node := range cluster.Nodes {
@@ -97,7 +129,14 @@ func main() {
 		} {
 			running.Go(func() {
 				for time.Since(r.began) < *duration {
-					if r.turn(3*n+i, through, interfaces[i], turns.Add(1)).outcome == refused {
+					group := fmt.Sprint("r", turns.Add(1)/(turnsPerGroup*activeGroups), "-", rand.IntN(activeGroups))
+					var ended result
+					if *transacts && rand.IntN(3) > 0 {
+						ended = r.transact(3*n+i, t, through, group)
+					} else {
+						ended = r.turn(3*n+i, through, interfaces[i], keyOf(group, rand.IntN(keys)))
+					}
+					if ended.outcome == refused {
 						time.Sleep(50 * time.Millisecond)
 					}
 				}
@@ -109,32 +148,33 @@ func main() {
 	// A last read shows what later faults have done to each key.
 	last := newWeb("http://"+cluster.Nodes[0].HTTP+"/v1/kv/default/", *readLevel, false)
 	deadline, calls := time.Now().Add(3*time.Minute), 0
-	for key := range r.histories {
-		for r.do(3*len(cluster.Nodes), last, call{"last", key, read, "", ""}).outcome != done {
-			if time.Now().After(deadline) {
-				log.Fatalf("%s cannot be read", key)
+	for group := range r.histories {
+		for index := range keys {
+			key := keyOf(group, index)
+			for r.do(3*len(cluster.Nodes), last, call{"last", key, read, "", "", nil}).outcome != done {
+				if time.Now().After(deadline) {
+					log.Fatalf("%s cannot be read", key)
+				}
+				time.Sleep(10 * time.Millisecond)
 			}
-			time.Sleep(10 * time.Millisecond)
 		}
 	}
 	fmt.Println(r.counts)
 	for key, history := range r.histories {
 		calls += len(history)
-		switch verdict, info := porcupine.CheckOperationsVerbose(register, history, time.Minute); verdict {
+		switch verdict, info := porcupine.CheckOperationsVerbose(registers, history, time.Minute); verdict {
 		case porcupine.Illegal:
-			must(0, porcupine.VisualizePath(register, info, "porcupine.html"))
+			must(0, porcupine.VisualizePath(registers, info, "porcupine.html"))
 			fmt.Printf("the history of %s is not linearizable: see porcupine.html\n", key)
 			os.Exit(3)
 		case porcupine.Unknown:
 			log.Fatalf("Porcupine has timed out on %s", key)
 		}
 	}
-	for _, via := range interfaces {
-		for _, kind := range []string{"read/done", "write/done", "swap/done", "swap/mismatch", "write/unknown"} {
-			if r.counts[via+"/"+kind] == 0 {
-				log.Fatalf("the run has no %s through %s", kind, via)
-			}
+	for _, event := range required {
+		if r.counts[event] == 0 {
+			log.Fatalf("the run has no %s", event)
 		}
 	}
-	fmt.Printf("%d calls on %d keys are linearizable\n", calls, len(r.histories))
+	fmt.Printf("%d calls on %d keys are linearizable\n", calls, keys*len(r.histories))
 }
