@@ -44,7 +44,7 @@ impl Outgoing {
 
     /// Whether a page of this length is compact. A longer one could have too many attributes.
     pub(crate) fn is_compact_page(&self, entries: usize) -> bool {
-        self.version >= Some(Version::MERGING) && entries <= 128
+        self.version >= Some(Version::MERGING) && entries <= 64
     }
 
     /// Returns the number of bytes.

@@ -108,7 +108,6 @@ pub(crate) struct World {
     /// The machines of all nodes, and spare ones.
     pub(crate) machines: Vec<Rc<Machine>>,
     pub(crate) addresses: Vec<SocketAddr>,
-    pub(crate) founders: Founders,
     pub(crate) placement: Placement,
     pub(crate) witness: Arc<Witness>,
     shape: Shape,
@@ -196,7 +195,6 @@ impl World {
             machines,
             addresses,
             network,
-            founders,
             placement: Placement::new(topology.into()),
             notes: RefCell::default(),
             test_began: Cell::new(Tick(0)),

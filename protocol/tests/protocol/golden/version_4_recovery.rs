@@ -224,5 +224,8 @@ fn compact_pages_holds_and_merging_are_what_they_were() {
         rmp_serde::to_vec_named(&extension).expect("memory takes it"),
     ]
     .concat();
-    assert_eq!(blake3::hash(&all).to_hex().as_str(), "854de6ccb0b9efbd57e7c2505a14cf65dea34a5802011e39f5abae789c78bce1");
+    assert_eq!(
+        blake3::hash(&all).to_hex().as_str(),
+        "854de6ccb0b9efbd57e7c2505a14cf65dea34a5802011e39f5abae789c78bce1"
+    );
 }
