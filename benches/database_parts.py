@@ -234,7 +234,7 @@ def transactions(plan: Plan) -> Figures:
     with plan.cluster(keys=0) as (cluster, folder):
         peer = Etcd(folder, cluster.processes)
         both = Comparison(plan, cluster, "etcd", peer.nodes)
-        commands = [dunlin_load(plan, cluster), [*both.peer_load]]
+        commands: list[list[object]] = [dunlin_load(plan, cluster), [*both.peer_load]]
 
         def run(keys: int, clients: int, store: int, *flags: str) -> Report:
             sizes = ["--keys", keys, "--clients", clients, "--seconds", plan.sizes.peer_seconds]
