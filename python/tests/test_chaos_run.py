@@ -69,6 +69,16 @@ def test_the_fixtures_meet_the_faults_and_the_timeline_marks_them(tmp_path: Path
     assert "<img" not in page and "&lt;/script&gt;&lt;img src=x&gt;" in page
 
 
+def test_the_timeline_shows_the_items_of_a_transaction(tmp_path: Path) -> None:
+    items = [{"op": "incr", "key": "ada", "by": -5, "min": 0}, {"op": "delete", "key": "bob"}]
+    (tmp_path / "items").write_text("\n".join(map(json.dumps, items)))
+    script = '"$DUNLIN_PROGRAM" transact <items >&2'
+    run = start(tmp_path, "--faults", "none", "--", "sh", "-c", script)
+    page = (tmp_path / json.loads(run.communicate()[0])["timeline"]).read_text()
+    for text in ("add -5 in transaction", "PRECONDITION_FAILED", '"bob"', "another item has"):
+        assert text in page
+
+
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGKILL])
 def test_no_process_outlives_an_interruption(tmp_path: Path, number: signal.Signals) -> None:
     script = 'setsid sleep 999 & "$DUNLIN_PROGRAM" chaos pause 2; sleep 999'

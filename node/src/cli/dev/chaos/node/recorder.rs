@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use dunlin_node::{Probe, ReplyTo, since_epoch};
 use dunlin_protocol::forms::printable;
 use dunlin_protocol::message::{BatchResult, ClientRequest, ReplyBody};
+use dunlin_protocol::transaction::{self, Item, ItemOutcome};
 use dunlin_protocol::{
     Action, Consistency, Content, Edit, Key, KeyspaceId, Mutation, Operation, Outcome, Status,
 };
@@ -15,13 +16,21 @@ use crate::cli::dev::chaos::rules::{Ending, Request};
 
 /// Keys and values are cut to this length.
 const MAX_TEXT_BYTES: usize = 80;
+const QUERY: &str = "query an outcome";
 
 pub(super) struct Recorder {
     control: Control,
     probe: Probe,
-    /// The operations of each request in flight, without Dunlin's own. Each has the result that it
-    /// gets if it succeeds.
-    open: RefCell<BTreeMap<ReplyTo, Vec<Option<Request>>>>,
+    open: RefCell<BTreeMap<ReplyTo, Open>>,
+}
+
+/// A request in flight.
+#[derive(Default)]
+struct Open {
+    /// Its operations, without Dunlin's own. Each has the result that it gets if it succeeds.
+    operations: Vec<Option<Request>>,
+    /// Whether it sends a transaction, or asks for the outcome of one.
+    is_transaction: bool,
 }
 
 /// Returns bytes as a short text.
@@ -52,11 +61,20 @@ impl Recorder {
     }
 
     pub(super) fn begin(&self, reply_to: ReplyTo, request: &ClientRequest) {
+        let mut is_transaction = false;
+        let mut expand = |operation: &Operation, consistency| {
+            is_transaction = transaction::decided_by(operation.key.as_bytes()).is_some();
+            let Some(items) = transaction::from_action::<Vec<Item>>(&operation.action) else {
+                return vec![self.describe(operation, consistency)];
+            };
+            items
+                .into_iter()
+                .map(|it| self.describe_item(operation, it))
+                .collect()
+        };
         let operations = match request {
-            ClientRequest::Operate(operation) => vec![self.describe(operation, None)],
-            ClientRequest::OperateAt(operation, terms) => {
-                vec![self.describe(operation, terms.consistency)]
-            }
+            ClientRequest::Operate(operation) => expand(operation, None),
+            ClientRequest::OperateAt(operation, terms) => expand(operation, terms.consistency),
             ClientRequest::Batch(batch) => {
                 let operations = (0..).map_while(|at| batch.operation(at));
                 operations
@@ -65,7 +83,41 @@ impl Recorder {
             }
             _ => return,
         };
-        self.open.borrow_mut().insert(reply_to, operations);
+        self.open.borrow_mut().insert(
+            reply_to,
+            Open {
+                operations,
+                is_transaction,
+            },
+        );
+    }
+
+    fn describe_item(&self, whole: &Operation, item: Item) -> Option<Request> {
+        let id = transaction::decided_by(whole.key.as_bytes())?;
+        let Item {
+            key,
+            conditions,
+            mutation,
+            reads,
+        } = item;
+        let action = mutation.map_or(Action::Read { value: reads }, |mutation| Action::Write {
+            conditions,
+            mutation,
+        });
+        let operation = Operation {
+            key,
+            action,
+            level: None,
+            ..whole.clone()
+        };
+        let mut request = self.describe(&operation, None)?;
+        if matches!(request.result, Ending::Read(_)) {
+            // A retry returns the first attempt's results, which must not count as stale.
+            request.result = Ending::Done;
+            request.asked = if reads { "read" } else { "check" }.to_owned();
+        }
+        request.asked += &format!(" in transaction {id}");
+        Some(request)
     }
 
     fn describe(&self, operation: &Operation, consistency: Option<Consistency>) -> Option<Request> {
@@ -73,13 +125,15 @@ impl Recorder {
         if id == KeyspaceId::SYSTEM || id.is_chunks() || key.ends_with(Key::PROBE.as_bytes()) {
             return None;
         }
+        let key = transaction::decided_by(key)
+            .map_or_else(|| text(key), |it| format!("transaction {it}"));
         let key = match self.probe.topology()?.keyspace(id)?.name.as_str() {
-            "default" => text(key),
-            keyspace => format!("{keyspace}/{}", text(key)),
+            "default" => key,
+            keyspace => format!("{keyspace}/{key}"),
         };
         let (mut asked, result) = match &operation.action {
             Action::Read { .. } => ("read".to_owned(), Ending::Read(String::new())),
-            Action::Outcome => ("query an outcome".to_owned(), Ending::Done),
+            Action::Outcome => (QUERY.to_owned(), Ending::Done),
             Action::Write {
                 conditions,
                 mutation,
@@ -119,10 +173,29 @@ impl Recorder {
     }
 
     pub(super) fn end(&self, to: ReplyTo, reply: &ReplyBody) {
-        let operations = self.open.borrow_mut().remove(&to).unwrap_or_default();
-        for (at, request) in operations.into_iter().enumerate() {
+        let open = self.open.borrow_mut().remove(&to).unwrap_or_default();
+        let items: Vec<ItemOutcome> = match reply {
+            ReplyBody::Outcome(it) | ReplyBody::Receipted(it, _) if open.is_transaction => {
+                transaction::decode(it.content.as_ref()).unwrap_or_default()
+            }
+            _ => Vec::new(),
+        };
+        for (at, request) in open.operations.into_iter().enumerate() {
             let Some(mut request) = request else { continue };
             (request.answered, request.result) = match reply {
+                _ if !items.is_empty() && request.asked.starts_with(QUERY) => {
+                    let has_failed = items.iter().any(ItemOutcome::fails);
+                    (
+                        if has_failed {
+                            "an item has failed"
+                        } else {
+                            "committed"
+                        }
+                        .to_owned(),
+                        Ending::Done,
+                    )
+                }
+                _ if at < items.len() => item_answer(request.result, &items, at),
                 ReplyBody::Outcome(outcome) | ReplyBody::Receipted(outcome, _) => {
                     answer(request.result, outcome)
                 }
@@ -144,6 +217,23 @@ impl Recorder {
             self.control.record(request);
         }
     }
+}
+
+fn item_answer(hoped: Ending, items: &[ItemOutcome], at: usize) -> (String, Ending) {
+    let item = &items[at];
+    if !item.fails() && items.iter().any(ItemOutcome::fails) {
+        return ("another item has failed".to_owned(), Ending::Refused);
+    }
+    if item.status == Status::NotFound {
+        return ("nothing".to_owned(), Ending::Done);
+    }
+    let outcome = Outcome {
+        version: item.version,
+        content: item.content.clone(),
+        number: item.number,
+        ..Outcome::of(item.status)
+    };
+    answer(hoped, &outcome)
 }
 
 fn answer(hoped: Ending, outcome: &Outcome) -> (String, Ending) {
