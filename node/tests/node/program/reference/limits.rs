@@ -10,7 +10,7 @@ use dunlin_node::config::{HttpSection, NetworkSection, ValuesSection};
 use dunlin_node::transport::tls::{AUTHORITY_DAYS, CERTIFICATE_DAYS};
 use dunlin_protocol::{
     Attributes, CHUNK_LEN, Condition, Key, KeyPrefix, Keyspace, MAX_REPLICAS, Partitioning, Times,
-    WHOLE_LEN,
+    WHOLE_LEN, transaction,
 };
 use syn::{BinOp, Expr, Lit};
 
@@ -111,6 +111,9 @@ fn the_page_has_the_real_limits() {
         ("Conditions of a write", count(Condition::MAX_COUNT), "`INVALID_ARGUMENT`"),
         ("Values in the conditions of a write", bytes(node.max_value_bytes), "All together. `VALUE_TOO_LARGE`"),
         ("Value after an `append`", bytes(WHOLE_LEN), "`VALUE_TOO_LARGE`"),
+        ("Key of a field or member", bytes(Key::MAX_LEN), "Includes the escaped name, and `/map/` or `/set/`"),
+        ("Value of a map's field", bytes(WHOLE_LEN), "`VALUE_TOO_LARGE`"),
+        ("Keys of a transaction", format!("{}, with {}", count(transaction::MAX_KEYS), bytes(transaction::MAX_BYTES)), "All in one keyspace"),
     ]);
     section(page, "Time", &[
         ("Lifetime of an operation id", time(times.op_lifetime), "Retries are deduplicated within this time. `OP_EXPIRED`"),
