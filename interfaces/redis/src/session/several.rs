@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use dunlin_client::{Error, boxed};
-use dunlin_front::{AuditEntry, authorize};
+use dunlin_front::{AuditEntry, authorize, refuse_merging};
 use dunlin_protocol::{Key, Right, Rights, Version};
 
 use super::Session;
@@ -158,7 +158,7 @@ impl Session {
         lease: &mut Lease,
     ) -> Result<Reply, Reply> {
         let service = self.service.clone();
-        match which {
+        let reply = match which {
             Whole::Count => self.target().count().await,
             Whole::Keys => self.target().keys(&Glob::new(&words[1])?, lease).await,
             Whole::Scan => {
@@ -170,12 +170,16 @@ impl Session {
                     )
                     .await
             }
-            Whole::Flush => self.flush(&[self.keyspace().to_owned()], &words[1..]).await,
+            Whole::Flush => return self.flush(&[self.keyspace().to_owned()], &words[1..]).await,
             Whole::FlushAll => {
-                self.flush(&self.config.clone().databases, &words[1..])
-                    .await
+                return self
+                    .flush(&self.config.clone().databases, &words[1..])
+                    .await;
             }
-        }
+        };
+        // The scan may have revealed that the name has moved.
+        refuse_merging(&self.target().client)?;
+        reply
     }
 
     async fn flush(&mut self, keyspaces: &[String], mode: &[Bytes]) -> Result<Reply, Reply> {
@@ -204,6 +208,7 @@ impl Session {
                 .in_keyspace(keyspace)
                 .pinned();
             boxed(client.resolve_keyspace()).await?;
+            refuse_merging(&client).map_err(|error| fail(audit(keyspace), error))?;
             clients.push(client);
         }
         for (keyspace, client) in keyspaces.iter().zip(clients) {

@@ -3,7 +3,7 @@
 use axum::http::StatusCode;
 use axum::response::Response;
 use dunlin_client::{Status, boxed};
-use dunlin_front::{AuditEntry, Boxed, authorize};
+use dunlin_front::{AuditEntry, Boxed, authorize, refuse_merging};
 use dunlin_protocol::Right;
 
 use super::response::{detached, empty, set};
@@ -39,13 +39,14 @@ impl Call {
         let limit = self.head.limit("max-buckets", MAX_BUCKETS)?.max(1);
         let client = self.front.link.client()?;
         let topology = client.refresh_topology().await?;
-        let mut names = Vec::from_iter(topology.live_keyspaces().map(|it| &*it.name).filter(
-            |name| {
-                authorize(&self.caller.rights, name, Right::Read).is_ok()
-                    && name.starts_with(self.head.text("prefix"))
-                    && *name > self.head.text("continuation-token")
-            },
-        ));
+        let buckets = topology
+            .live_keyspaces()
+            .filter(|it| !client.is_merging(it.id));
+        let mut names = Vec::from_iter(buckets.map(|it| &*it.name).filter(|name| {
+            authorize(&self.caller.rights, name, Right::Read).is_ok()
+                && name.starts_with(self.head.text("prefix"))
+                && *name > self.head.text("continuation-token")
+        }));
         names.sort_unstable();
         let mut xml = Xml::new("ListAllMyBucketsResult");
         xml.owner("Owner")
@@ -80,6 +81,7 @@ impl Call {
                 .keyspace_named(name)
                 .is_some()
         {
+            refuse_merging(&client.in_keyspace(name))?;
             return Err(exists());
         }
         self.audited(

@@ -15,7 +15,7 @@ use std::sync::Arc;
 use axum::response::Response;
 use dunlin_client::{Consistency, boxed};
 use dunlin_front::web::{STREAM_BYTES, Source};
-use dunlin_front::{Budget, Front, Pass, Reserved};
+use dunlin_front::{Budget, Front, Pass, Reserved, refuse_merging};
 use dunlin_protocol::{Right, Rights};
 
 use crate::error::{Code, Result};
@@ -72,6 +72,7 @@ impl Call {
         let pass = self.caller.pass.clone();
         let pass = pass.bound_to(&bucket.client, operation.right());
         bucket.guard_with(move || Ok(pass.check()?));
+        let client = bucket.client.clone();
         let handling = match operation {
             Operation::GetObject | Operation::HeadObject => boxed(self.get_object(bucket)),
             Operation::GetObjectTagging => boxed(self.get_tagging(bucket)),
@@ -100,7 +101,16 @@ impl Call {
                 unreachable!("they were handled above")
             }
         };
-        handling.await
+        let response = handling.await;
+        // The request itself may have revealed that the name has moved.
+        if operation.right() == Right::Read
+            || response
+                .as_ref()
+                .is_err_and(|it| it.code == Code::InvalidArgument)
+        {
+            refuse_merging(&client)?;
+        }
+        response
     }
 
     /// The only way to a keyspace's keys, which checks the caller's right.
@@ -110,9 +120,10 @@ impl Call {
             .link
             .keyspace(name, &self.caller.rights, needed)?;
         let bucket = Bucket::new(&client, self.consistency);
-        if client.keyspace_id().is_none() {
+        if client.keyspace_id().is_none_or(|it| client.is_merging(it)) {
             boxed(bucket.client.resolve_keyspace()).await?;
         }
+        refuse_merging(&bucket.client)?;
         Ok(bucket)
     }
 

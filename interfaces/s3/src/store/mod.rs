@@ -18,7 +18,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use dunlin_client::{Client, Consistency, Level};
-use dunlin_front::{Levels, is_serial_off};
+use dunlin_front::{Levels, is_serial_off, refuse_merging};
 
 use crate::error::Result;
 
@@ -69,6 +69,7 @@ impl Bucket {
     }
 
     fn check_rights(&self) -> Result<()> {
+        refuse_merging(&self.client)?;
         self.guard.0()
     }
 

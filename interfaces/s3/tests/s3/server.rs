@@ -369,3 +369,33 @@ async fn a_key_has_the_rights_of_its_token_until_that_is_revoked() {
         "old"
     );
 }
+
+#[tokio::test]
+async fn a_merging_keyspace_is_no_bucket() -> dunlin_sim::Result {
+    let s3 = Setup::new(true);
+    let admin = s3.cluster.client().await?;
+    s3.expect("PUT /shop", "", "200 OK");
+    s3.expect("PUT /shop/k", "", "200 OK");
+    let merging = dunlin_client::KeyspaceSettings::default().merging();
+    admin.create_keyspace_with("maps", &merging).await?;
+    admin.rename_keyspace("shop", "former").await?;
+    admin.rename_keyspace("maps", "shop").await?;
+    for head in [
+        "DELETE /shop",
+        "PUT /shop",
+        "GET /shop?list-type=2",
+        "GET /shop?location",
+        "GET /shop/m/map/f",
+        "PUT /shop/m/map/f",
+        "DELETE /shop/m/map/f",
+        "POST /shop/k?uploads",
+        "PUT /default/k|x-amz-copy-source:shop/m/map/f",
+    ] {
+        s3.expect(head, "", "is a merging keyspace");
+    }
+    assert!(!s3.expect("GET /", "", "<Name>former<").contains("shop"));
+    admin.rename_keyspace("shop", "maps").await?;
+    admin.rename_keyspace("former", "shop").await?;
+    s3.expect("GET /shop/k", "", "200 OK");
+    Ok(())
+}
