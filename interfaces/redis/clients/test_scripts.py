@@ -17,6 +17,7 @@ GRAMMAR = {
         | bit.<binary>(<small>, <small>) | bit.bnot(<small>) | bit.bswap(<small>)
         | bit.tobit(2^40 + <small>) | math.random(100) | math.random(-5, <small>)""",
     "small": "0 | 1 | 2 | 3 | -1 | -4 | 33 | 255",
+    "field": "b | B | >h | H | i3 | >I | l | L | xT | f | d | >d",
     "binary": "band | bor | bxor | lshift | rshift | arshift | rol | ror",
     "string": r"""'' | 'a' | 'x y' | '12' | 'a,b,,c' | 'f(a(b)c)d' | '\0\1\127/"\\' | '\195\188\n'
         | '2026-03-01T04:11:35.123Z' | 'key = Val_1' | ARGV[1] | (<string> .. <string>)
@@ -43,6 +44,9 @@ GRAMMAR = {
         | cjson.encode(cjson.decode([=[<json> ]=])) | (pcall(error, <value>))
         | loadstring('return ...')(<value>) | coroutine.wrap(function() return <value> end)()
         | {unpack({<value>, <value>}, 1, 2)} | table.concat({<string>, <small>}, <string>)
+        | struct.pack('<field>sc2', <small>, <string>, <string>)
+        | {struct.unpack('<field>Lc0s', struct.pack('<field>Lc0s', <small>, 2, 'ab', <string>))}
+        | tostring(struct.unpack('<field>', struct.pack('<field>', <small> * 1.5)))
         | select('#', <value>, <value>) | table.foreachi({<small>}, function(_, v) return v end)""",
     "step": """ | | redis.setresp(3) | redis.pcall(<command>) | redis.log(redis.LOG_DEBUG, 'a')
         | collectgarbage() | os.clock() | redis.call(<command>)""",

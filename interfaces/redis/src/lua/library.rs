@@ -51,6 +51,14 @@ pub(super) fn functions(
     all.set("seed", lua.create_function(seed)?)?;
     let bits = |_: &Lua, (name, a, b): (LuaString, f64, f64)| Ok(bits(&name.as_bytes(), a, b));
     all.set("bits", lua.create_function(bits)?)?;
+    let pack = |lua: &Lua, (kind, width, number): (LuaString, usize, f64)| {
+        lua.create_string(&pack(&kind.as_bytes(), number)[..width.min(8)])
+    };
+    all.set("pack", lua.create_function(pack)?)?;
+    let unpack = |_: &Lua, (kind, bytes): (LuaString, LuaString)| {
+        Ok(unpack(&kind.as_bytes(), &bytes.as_bytes()))
+    };
+    all.set("unpack", lua.create_function(unpack)?)?;
     let encode = move |lua: &Lua, value: Value| {
         let mut encoder = Encoder {
             lua,
@@ -74,6 +82,27 @@ fn outcome(result: Result<Value, Failure>) -> mlua::Result<(Value, Option<String
         Ok(value) => Ok((value, None)),
         Err(Failure::Invalid(why)) => Ok((Value::Nil, Some(why))),
         Err(Failure::Lua(error)) => Err(error),
+    }
+}
+
+/// Encodes a numeric field of `struct` in little-endian order.
+fn pack(kind: &[u8], number: f64) -> [u8; 8] {
+    match kind {
+        b"d" => number.to_le_bytes(),
+        b"f" => u64::from((number as f32).to_bits()).to_le_bytes(),
+        _ => (number as i128 as u64).to_le_bytes(),
+    }
+}
+
+fn unpack(kind: &[u8], bytes: &[u8]) -> f64 {
+    let is_negative = kind.iter().all(u8::is_ascii_lowercase) && bytes.last() >= Some(&0x80);
+    let bits = bytes.iter().rfold(-i128::from(is_negative), |high, it| {
+        high << 8 | i128::from(*it)
+    });
+    match kind {
+        b"d" => f64::from_bits(bits as u64),
+        b"f" => f32::from_bits(bits as u32).into(),
+        _ => bits as f64,
     }
 }
 

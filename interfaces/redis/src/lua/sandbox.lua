@@ -111,6 +111,66 @@ function bit.tohex(value, digits)
   return sub(all, math.max(9 - math.abs(digits), 1))
 end
 
+local WIDTHS = { b = 1, B = 1, h = 2, H = 2, i = 4, I = 4, l = 8, L = 8, T = 8, f = 4, d = 8,
+  x = 1, c = 1, s = 0 }
+
+-- Visits the fields of a `struct` format. `order` converts bytes from and to little-endian.
+local function each_field(layout, visit)
+  local order = text
+  for kind, digits in gmatch(layout, "([^ ])(%d*)") do
+    check()
+    local width = tonumber(digits) or WIDTHS[kind]
+    if digits == "" and (kind == "<" or kind == ">") then
+      order = kind == ">" and string.reverse or text
+    elseif digits == "" and width or kind == "c" and width < 2 ^ 31
+      or find(kind .. digits, "^[iI][1-8]$") then
+      visit(kind, width, order)
+    else
+      lacks("struct option " .. kind .. digits)
+    end
+  end
+end
+
+local struct = partial("struct", {
+  pack = function(layout, ...)
+    local values, used, parts = { ... }, 0, {}
+    each_field(layout, function(kind, width, order)
+      if kind == "x" then return insert(parts, "\0") end
+      used = used + 1
+      if kind ~= "c" and kind ~= "s" then
+        return insert(parts, order(host.pack(kind, width, numeric(values[used], used + 1, "pack"))))
+      end
+      local value = values[used] .. (kind == "s" and "\0" or "")
+      if #value < width then
+        error(format("bad argument #%d to 'pack' (string too short)", used + 2))
+      end
+      insert(parts, width > 0 and sub(value, 1, width) or value)
+    end)
+    return table.concat(parts)
+  end,
+  unpack = function(layout, data, at)
+    local values = {}
+    data, at = data .. "", whole(numeric(at or 1, 3, "unpack"))
+    if not (at >= 1) then error("bad argument #3 to 'unpack' (offset must be 1 or greater)") end
+    each_field(layout, function(kind, width, order)
+      if kind == "s" then
+        width = (find(data, "\0", at, true) or error("unfinished string in data")) - at + 1
+      elseif width == 0 then
+        width = whole(tonumber((remove(values))) or error("format 'c0' needs a previous size"))
+      end
+      if not (width >= 0 and at + width <= #data + 1) then
+        error("bad argument #2 to 'unpack' (data string too short)")
+      end
+      local bytes = sub(data, at, at + width - (kind == "s" and 2 or 1))
+      at = at + width
+      if kind == "x" then return end
+      insert(values, (kind == "c" or kind == "s") and bytes or host.unpack(kind, order(bytes)))
+    end)
+    insert(values, at)
+    return unpack(values)
+  end,
+}, "size")
+
 local cjson = partial("cjson", {
   null = host.null,
   encode = function(...)
@@ -225,6 +285,7 @@ local globals = {
   math = freeze(math),
   bit = freeze(bit),
   cjson = cjson,
+  struct = struct,
   os = freeze({ clock = host.clock }),
   coroutine = freeze({
     create = coroutine.create,
@@ -295,7 +356,7 @@ for name in gmatch([[_VERSION assert error gcinfo ipairs rawequal select
 end
 globals._G = freeze(setmetatable(globals, {
   __index = function(_, name)
-    if name == "cmsgpack" or name == "struct" then lacks(name) end
+    if name == "cmsgpack" then lacks(name) end
     error("Script attempted to access nonexistent global variable '" .. text(name) .. "'", 2)
   end,
 }))
