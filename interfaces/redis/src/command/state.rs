@@ -19,7 +19,9 @@ pub(super) const COLLECTION_TOO_LONG: Reply =
 pub(super) const TOO_MANY_KEYS: Reply =
     Reply::error("ERR this command takes at most 100 keys, with 4 MiB in total");
 pub(super) const TRANSACTION_TOO_WIDE: Reply = Reply::error(
-    "ERR a transaction, script or atomic command takes at most 100 keys: send fewer at once",
+    "ERR a transaction, script or atomic command takes at most 100 keys: send fewer at once, \
+     use a pipeline without MULTI (transaction=False in redis-py), or give up atomicity with \
+     redis.cross_key = \"split\"",
 );
 pub(super) const TOO_MANY_PICKS: Reply =
     Reply::error("ERR a negative count can ask for at most 100000 members");

@@ -2,9 +2,10 @@
 //!
 //! Commands on one key join a wave. Any other command first waits for that wave: `control.rs` and
 //! `local.rs` answer without the cluster, `several.rs` has the commands on several keys, and
-//! `transaction.rs` has `MULTI`.
+//! `transaction.rs` has `MULTI`. Writes that cannot join the wave wait in `backlog.rs`.
 
 mod access;
+mod backlog;
 mod control;
 mod gate;
 mod info;
@@ -26,9 +27,10 @@ use dunlin_front::Gate;
 use dunlin_protocol::{Key, Rights};
 use tokio::sync::watch;
 
+use self::backlog::Backlog;
 pub use self::service::Service;
 use self::transaction::{Queue, RefusedWatch, Watch};
-use crate::command::{COMMANDS, Command, Control, Fold, Form, Keys, Request};
+use crate::command::{COMMANDS, Command, Control, Fold, Form, Keys, Kind, Request};
 use crate::config::Config;
 use crate::host::Host;
 use crate::memory::Lease;
@@ -62,6 +64,7 @@ pub(crate) struct Session {
     /// The generation of the client and the topology from which the target was made.
     basis: Option<(u64, Weak<Topology>)>,
     wave: Wave,
+    backlog: Backlog,
 }
 
 /// What `RESET` forgets.
@@ -117,6 +120,7 @@ impl Session {
             target: None,
             basis: None,
             wave: Wave::default(),
+            backlog: Backlog::default(),
         };
         session.refresh_rights();
         session
@@ -178,6 +182,19 @@ impl Session {
         if !joins_wave {
             return boxed(self.handle_alone(command, words)).await;
         }
+        if !self.backlog.is_empty() || !self.join_wave(command, words, true).await? {
+            boxed(self.defer(command, words)).await?;
+        }
+        Ok(())
+    }
+
+    /// Returns `false` if the command should begin a backlog instead.
+    async fn join_wave(
+        &mut self,
+        command: &Command,
+        words: &[Bytes],
+        may_defer: bool,
+    ) -> io::Result<bool> {
         // An empty wave takes any step, so this repeats at most once.
         loop {
             let (key, step) = match self
@@ -186,13 +203,19 @@ impl Session {
                 .and_then(|()| self.step(command, words))
             {
                 Ok(keyed) => keyed,
-                Err(error) => return self.refuse(error).await,
+                Err(error) => {
+                    self.run_wave().await?;
+                    return self.reply(error).await.map(|()| true);
+                }
             };
             let target = self.target.as_ref().expect("the command was admitted");
-            if self.wave.push(key, step, target, false).is_ok() {
-                return Ok(());
+            let Err(step) = self.wave.push(key, step, target, false) else {
+                return Ok(true);
+            };
+            if may_defer && step.kind() != Kind::Read && self.may_group() {
+                return Ok(false);
             }
-            self.finish_wave().await?;
+            self.run_wave().await?;
             self.socket.flush_if_late().await?;
         }
     }
@@ -252,6 +275,13 @@ impl Session {
 
     /// Runs the commands that wait, and buffers their replies.
     pub(crate) async fn finish_wave(&mut self) -> io::Result<()> {
+        while !self.backlog.is_empty() {
+            boxed(self.advance_backlog()).await?;
+        }
+        self.run_wave().await
+    }
+
+    async fn run_wave(&mut self) -> io::Result<()> {
         let Some(target) = self.target.as_mut().filter(|_| !self.wave.is_empty()) else {
             return Ok(());
         };

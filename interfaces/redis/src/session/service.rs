@@ -4,8 +4,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
 
 use dunlin_front::Live;
+use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
+use super::backlog::MAX_GROUPS;
 use super::info::Sizes;
 use super::sharing::Unshared;
 use crate::config::Config;
@@ -17,6 +19,7 @@ pub struct Service {
     pub(super) settings: Live<Config>,
     pub(super) scripts: Option<Arc<dyn Scripts>>,
     pub(super) updates: Arc<Updates>,
+    pub(super) groups: Semaphore,
     pub(super) cursors: Cursors,
     pub(super) started: Instant,
     /// The numbers of connections so far, of those that have closed, and of commands.
@@ -48,6 +51,7 @@ impl Service {
             settings,
             scripts,
             updates: Arc::default(),
+            groups: Semaphore::new(MAX_GROUPS),
             cursors: Cursors::default(),
             started: Instant::now(),
             last_id: AtomicI64::new(0),

@@ -5,20 +5,22 @@
 
 use std::time::Duration;
 
-use bytes::Bytes;
-use dunlin_client::{Check, Error, Status, TransactionItem, Write, boxed, join_all};
+use dunlin_client::{Error, Status, boxed, join_all};
 use tokio::time::{Instant, sleep, timeout_at};
 
+use super::dependency::Dependency;
 use super::snapshot::{Revision, Snapshot};
 use super::step::Step;
 use super::target::Target;
 use super::transaction::Transaction;
-use super::updates::{RETRY_FOR, Updates, change, conditions, out_of_time};
+use super::updates::{RETRY_FOR, Updates, out_of_time};
 use crate::command::{Change, Kind, Op};
 use crate::memory::Lease;
 use crate::resp::Reply;
 
 const MAX_BACKOFF: Duration = Duration::from_millis(250);
+/// How long a single attempt may take to commit, in addition to its round trips.
+const BRIEF: Duration = Duration::from_millis(500);
 
 /// How an attempt learns the state of the keys.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -32,8 +34,9 @@ enum Reading {
 
 struct Attempts<'a> {
     transaction: &'a Transaction,
-    /// For each key, whether it is written without a read or a condition.
-    is_blind: Vec<bool>,
+    /// One for each key.
+    dependencies: Vec<Dependency>,
+    timeout: Option<Duration>,
     target: Target,
     reading: Reading,
     may_claim: bool,
@@ -60,19 +63,7 @@ impl Transaction {
             let turn = timeout_at(deadline, updates.turn(key, target).lock_owned());
             turns.push(turn.await.map_err(|_| out_of_time())?);
         }
-        let creates =
-            matches!(&self.steps[..], [(_, Step::Op(Op::Collection(it)))] if it.only_creates());
-        let mut attempts = Attempts {
-            transaction: self,
-            is_blind: self.keys.iter().map(|it| self.overwrites(it)).collect(),
-            target: target.pinned(),
-            reading: if creates && self.watched.is_empty() {
-                Reading::Skipped
-            } else {
-                Reading::Separate
-            },
-            may_claim: may_write,
-        };
+        let (mut attempts, mut loser) = (Attempts::new(self, target, may_write), None);
         while Instant::now() < deadline {
             let (began, mut own) = (Instant::now(), Lease::default());
             match boxed(attempts.next(&mut own)).await {
@@ -85,15 +76,60 @@ impl Transaction {
                 Err(error) if matches!(error.status(), Status::NotApplied | Status::Replaced) => {}
                 Err(error) => return Err(error),
             }
+            loser.get_or_insert_with(|| updates.losers.clone());
             // The backoff does not grow, or a node that keeps winning would starve the others.
             sleep(began.elapsed().min(MAX_BACKOFF) * (target.seed() % 64) as u32 / 64).await;
         }
         Err(out_of_time())
     }
+
+    /// Like [`run`](Self::run), but gives up soon if a key is busy or transactions are held.
+    pub(crate) async fn try_once(
+        &self,
+        target: &Target,
+        updates: &Updates,
+        lease: &mut Lease,
+    ) -> Result<Option<Reply>, Error> {
+        let turns = self
+            .keys
+            .iter()
+            .map(|it| updates.turn(it, target).try_lock_owned());
+        let Ok(_turns) = turns.collect::<Result<Vec<_>, _>>() else {
+            return Ok(None);
+        };
+        let mut attempts = Attempts::new(self, target, false);
+        attempts.timeout = Some(BRIEF + 16 * target.client.distance());
+        boxed(attempts.next(lease)).await
+    }
 }
 
-impl Attempts<'_> {
-    /// Returns `None` if the keys have changed while they were read.
+impl<'a> Attempts<'a> {
+    fn new(transaction: &'a Transaction, target: &Target, may_claim: bool) -> Self {
+        let Transaction {
+            keys,
+            steps,
+            watched,
+        } = transaction;
+        let creates =
+            matches!(&steps[..], [(_, Step::Op(Op::Collection(it)))] if it.only_creates());
+        Self {
+            transaction,
+            dependencies: Vec::from_iter(
+                keys.iter()
+                    .map(|it| Dependency::of(it, transaction, target)),
+            ),
+            timeout: None,
+            target: target.pinned(),
+            reading: if creates && watched.is_empty() {
+                Reading::Skipped
+            } else {
+                Reading::Separate
+            },
+            may_claim,
+        }
+    }
+
+    /// Returns `None` if it has changed nothing, and needs another attempt.
     async fn next(&mut self, lease: &mut Lease) -> Result<Option<Reply>, Error> {
         let reading = std::mem::replace(&mut self.reading, Reading::Separate);
         let read = match self.read(reading).await {
@@ -121,18 +157,57 @@ impl Attempts<'_> {
             .iter()
             .any(|it| it.state.change != Change::Nothing)
         {
-            let items = keys.iter().zip(snapshots).zip(&self.is_blind);
-            let items =
-                Vec::from_iter(items.map(|((key, it), is_blind)| item(key, it, *is_blind, target)));
-            target.client.transact(items).settle().await?;
-        } else if reading == Reading::Separate && reply != Reply::NullArray {
+            return self.commit(snapshots, reply).await;
+        }
+        if reading == Reading::Separate && reply != Reply::NullArray {
             let again = Vec::from_iter(seen.iter().map(|it| boxed(Revision::read(it.0, target))));
             let again: Vec<_> = Result::from_iter(join_all(again).await)?;
             if seen.iter().map(|it| it.1).ne(again) {
                 if self.may_claim {
                     self.reading = Reading::Together;
+                    self.dependencies.fill(Dependency::Version);
                 }
                 return Ok(None);
+            }
+        }
+        Ok(Some(reply))
+    }
+
+    async fn commit(
+        &mut self,
+        snapshots: Vec<Snapshot>,
+        mut reply: Reply,
+    ) -> Result<Option<Reply>, Error> {
+        let (Transaction { keys, steps, .. }, target) = (self.transaction, &self.target);
+        let items = keys.iter().zip(snapshots).zip(&self.dependencies);
+        let items =
+            Vec::from_iter(items.map(|((key, snapshot), it)| it.item(key, snapshot, target)));
+        let mut request = target.client.transact(items).settle();
+        if let Some(timeout) = self.timeout {
+            request = request.timeout(timeout);
+        }
+        let results = match request.await {
+            Ok(results) => results,
+            Err(failure) => {
+                let mut ended = Err(failure.error);
+                for item in failure.failed {
+                    // In Redis only that command fails, and its error depends on the value.
+                    if let it @ Dependency::Sum(_) = &mut self.dependencies[item.index] {
+                        (*it, ended) = (Dependency::Version, Ok(None));
+                    }
+                }
+                return ended;
+            }
+        };
+        if let Reply::Array(replies) = &mut reply {
+            for ((key, step), reply) in steps.iter().zip(replies) {
+                if let (Step::Op(Op::Increment(_)), Reply::Integer(count)) = (step, reply)
+                    && let Ok(index) = keys.binary_search(key)
+                    && let (Dependency::Sum(by), Some(sum)) =
+                        (self.dependencies[index], results[index].number)
+                {
+                    *count += sum - by;
+                }
             }
         }
         Ok(Some(reply))
@@ -152,9 +227,9 @@ impl Attempts<'_> {
             return Ok(all);
         }
         let mut reads = Vec::new();
-        for (key, &is_blind) in keys.iter().zip(&self.is_blind) {
+        for (key, dependency) in keys.iter().zip(&self.dependencies) {
             reads.push(boxed(async move {
-                if is_blind || reading == Reading::Skipped {
+                if !dependency.needs_read() || reading == Reading::Skipped {
                     return Ok((Snapshot::default(), None));
                 }
                 let (snapshot, revision) = Snapshot::read_with_revision(key, target).await?;
@@ -162,17 +237,5 @@ impl Attempts<'_> {
             }));
         }
         join_all(reads).await.into_iter().collect()
-    }
-}
-
-fn item(key: &Bytes, snapshot: Snapshot, is_blind: bool, target: &Target) -> TransactionItem {
-    let conditions = conditions(&snapshot, target)
-        .into_iter()
-        .filter(|_| !is_blind);
-    match change(key, snapshot, target) {
-        Some(write) => conditions.fold(write, Write::condition).into(),
-        None => conditions
-            .fold(target.client.check(key.clone()), Check::condition)
-            .into(),
     }
 }

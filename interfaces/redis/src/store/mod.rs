@@ -6,6 +6,7 @@
 //! Requests on several keys use `atomic.rs`, or else `split.rs`.
 
 mod atomic;
+mod dependency;
 mod direct;
 mod scan;
 mod snapshot;

@@ -23,6 +23,7 @@ pub(crate) struct Target {
     /// Whether a condition sees every write that was acknowledged at the write level.
     pub(super) has_conditions: bool,
     pub(super) is_pinned: bool,
+    has_quota: bool,
     pub(crate) context: Context,
 }
 
@@ -48,6 +49,7 @@ impl Target {
             write_level,
             overlaps: config.splits || chosen.is_some_and(|it| it != Level::Serial.into()),
             is_pinned: false,
+            has_quota: keyspace.is_some_and(|it| it.max_requests > 0 || it.max_bytes > 0),
             has_conditions: is_quorum && !is_serial_off(&client),
             context: Context {
                 now: 0,
@@ -74,6 +76,12 @@ impl Target {
 
     pub(super) fn is_serial(&self) -> bool {
         self.write_level == Level::Serial.into()
+    }
+
+    /// Returns whether bare writes may share a transaction. Its stored results would count towards
+    /// a byte quota, and a failed attempt towards a request quota.
+    pub(crate) fn allows_groups(&self) -> bool {
+        self.is_serial() && self.has_conditions && !self.overlaps && !self.has_quota
     }
 
     /// Returns a target for several requests that must reach the same keyspace.

@@ -10,7 +10,7 @@ use dunlin_front::Boxed;
 use super::snapshot::{Revision, Snapshot};
 use super::step::{Step, latest_context, run_script};
 use super::target::Target;
-use crate::command::{Change, Kind, Op, Request, distinct, is_over_limit};
+use crate::command::{Change, Op, Request, distinct, is_over_limit};
 use crate::memory::{FREE_LEN, Lease};
 use crate::resp::Reply;
 use crate::script::{MAX_TOTAL_TIME, TOO_LATE};
@@ -35,12 +35,6 @@ impl Transaction {
             steps,
             watched,
         })
-    }
-
-    /// Returns whether the old state of a key has no influence.
-    pub(super) fn overwrites(&self, key: &Bytes) -> bool {
-        let first = self.steps.iter().find(|it| it.1.keys(&it.0).contains(key));
-        first.is_some_and(|it| it.1.kind() == Kind::Overwrite) && !self.watched.contains_key(key)
     }
 
     /// Applies the steps to one snapshot for each key, and returns the reply to `EXEC`.

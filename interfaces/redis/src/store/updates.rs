@@ -12,7 +12,7 @@ use dunlin_client::{Condition, Consistency, Error, Status, Write, boxed};
 use dunlin_front::refusal;
 use dunlin_protocol::{Canary, Mark, Version, WHOLE_LEN};
 use tokio::sync::oneshot;
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 
 use super::snapshot::Snapshot;
 use super::step::{Replies, Step};
@@ -33,6 +33,9 @@ const MAX_EDITS: usize = 16;
 /// Unused turns are removed whenever there are this many more.
 const IDLE_TURNS: usize = 256;
 
+/// How long a bare write waits for a transaction, in addition to a few round trips.
+const GIVE_WAY_FOR: Duration = Duration::from_millis(250);
+
 #[derive(Default)]
 pub(crate) struct Updates {
     /// A queue for each key that a task is updating.
@@ -41,6 +44,8 @@ pub(crate) struct Updates {
     edits: Mutex<BTreeMap<Place, usize>>,
     /// A lock for each key of the transactions on several keys. It only avoids conflicts.
     turns: Mutex<BTreeMap<Place, Weak<Turn>>>,
+    /// Each transaction that retries after a conflict holds a clone.
+    pub(super) losers: Arc<()>,
 }
 
 type Turn = tokio::sync::Mutex<()>;
@@ -75,6 +80,20 @@ impl Updates {
         let turn = known.upgrade().unwrap_or_default();
         *known = Arc::downgrade(&turn);
         turn
+    }
+
+    pub(super) fn has_losers(&self) -> bool {
+        Arc::strong_count(&self.losers) > 1
+    }
+
+    /// Lets this node's transactions on a key go first, because bare writes would always win.
+    pub(super) async fn give_way(&self, key: &Bytes, target: &Target) {
+        let turn = lock(&self.turns)
+            .get(&place_of(key, target))
+            .and_then(Weak::upgrade);
+        if let Some(turn) = turn {
+            drop(timeout(GIVE_WAY_FOR + 8 * target.client.distance(), turn.lock()).await);
+        }
     }
 
     /// Returns `None` if the hash has too many typed edits in flight.

@@ -135,3 +135,29 @@ fn several_keys_need_version_4() {
         Ok(())
     });
 }
+
+#[test]
+fn bare_writes_do_not_starve_a_transaction() {
+    simulate(3, async |_, client| {
+        let services = [(); 2].map(|()| Service::new(Config::default()));
+        for (node, command) in [
+            (1, "INCR n\nEXPIRE n 99"),
+            (1, "EXPIRE n 99"),
+            (0, "GETSET n 0"),
+        ] {
+            let write = |_| {
+                let mut redis = services[node].connect(&client);
+                boxed(async move { while ask(&mut redis, "INCR n").await.starts_with(':') {} })
+            };
+            let mut redis = services[0].connect(&client);
+            let lines = [&*format!("MULTI\n{command}\nSET other 1\nEXEC"); 3].join("\n");
+            let replies = tokio::select! {
+                biased;
+                _ = join_all((0..8).map(write).collect()) => panic!("the bare writes have failed"),
+                replies = redis.pipeline(&lines) => replies?,
+            };
+            assert!(replies.iter().all(|it| !it.starts_with('-')), "{replies:?}");
+        }
+        Ok(())
+    });
+}

@@ -219,7 +219,7 @@ fn connections_share_the_writes_of_a_hot_key() {
 #[test]
 fn pipelined_writes_overlap_only_by_choice() {
     simulate(3, async |net, client| {
-        let (redis, mut times) = (&mut connect(&client, |_| ()), Vec::new());
+        let (redis, mut times) = (&mut connect(&client, |it| it.refuses = true), Vec::new());
         for (level, row) in [
             ("default", "SET a# # => +OK"),
             ("quorum", "SET b# # => +OK"),

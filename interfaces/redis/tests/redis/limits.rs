@@ -143,3 +143,42 @@ fn commands_that_share_a_request_each_count_towards_the_quota() {
         Ok(())
     });
 }
+
+#[test]
+fn a_merging_keyspace_is_refused() {
+    simulate(1, async |net, admin| {
+        let merging = dunlin_client::KeyspaceSettings::default().merging();
+        admin.create_keyspace_with("other", &merging).await?;
+        admin.create_keyspace("db", &[]).await?;
+        admin.in_keyspace("other").put("m/map/f", "1").await?;
+        let swap = async || {
+            for (from, to) in [("db", "spare"), ("other", "db"), ("spare", "other")] {
+                admin.rename_keyspace(from, to).await.expect("it is free");
+            }
+        };
+        let redis = &mut connect(&net.client().await?, |it| it.databases = vec!["db".into()]);
+        for command in [
+            "GET m/map/f",
+            "SET m/map/f 2",
+            "DEL m/map/f",
+            "KEYS *",
+            "FLUSHDB",
+        ] {
+            check(redis, "SET k 1 => +OK").await;
+            swap().await;
+            for _ in 0..2 {
+                let reply = crate::ask(redis, command).await;
+                assert!(reply.contains("merging"), "{command}: {reply}");
+            }
+            swap().await;
+        }
+        let both = &mut connect(&admin, |it| {
+            it.databases = vec!["db".into(), "other".into()]
+        });
+        let table = "FLUSHALL => -ERR INVALID_ARGUMENT: `other` is a merging..\nGET k => 1";
+        check(both, table).await;
+        let kept = admin.in_keyspace("other").get("m/map/f").await?;
+        assert!(kept.is_some_and(|it| it.value == "1"));
+        Ok(())
+    });
+}

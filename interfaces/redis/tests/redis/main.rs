@@ -4,6 +4,7 @@ mod atomic;
 mod collections;
 mod commands;
 mod faults;
+mod groups;
 mod hashes;
 mod limits;
 mod listener;

@@ -60,7 +60,7 @@ fn a_pipeline_is_finished_unless_its_client_has_timed_out() {
     simulate(3, async |net, client| {
         net.inject(Fault::slow_network(Duration::from_millis(10)).lasting(Duration::from_secs(99)));
         for (prefix, waits, is_finished) in [("a", 0, true), ("b", 2, false)] {
-            let mut redis = connect(&client, |_| ());
+            let mut redis = connect(&client, |it| it.refuses = true);
             let lines = String::from_iter((0..200).map(|it| format!("SET {prefix}{it} 1\n")));
             redis.send(lines.as_bytes()).await?;
             net.sleep(Duration::from_secs(waits)).await;

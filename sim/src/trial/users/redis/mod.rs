@@ -112,6 +112,13 @@ impl Callers {
             }
             if random.chance(0.2) {
                 self.swap(&mut caller, &mut random).await;
+            } else if front == 0 && random.chance(0.1) {
+                // Enough changes of key for a group commit.
+                self.pick_key(&mut random);
+                let last = self.keys.borrow().len() - 1;
+                let commands =
+                    Vec::from_iter((0..10).map(|it| (last - it % 2, pick_command(&mut random))));
+                self.send(&mut caller, &commands).await;
             } else {
                 let count = random.weighted(&[(3, 1), (1, 2), (1, 3)]);
                 let commands = Vec::from_iter(
