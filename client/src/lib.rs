@@ -130,8 +130,7 @@
 //!
 //! # What it does not do
 //!
-//! The client does not cache values, and connects to a single cluster. There are no transactions
-//! over several keys.
+//! The client does not cache values, and connects to a single cluster.
 //!
 //! # Cargo features
 //!
