@@ -12,6 +12,15 @@ use crate::client::Client;
 use crate::error::Error;
 
 impl Client {
+    /// Returns whether a backup holds the transactions of a keyspace, as far as the client knows.
+    #[doc(hidden)]
+    pub fn is_held(&self, keyspace: KeyspaceId) -> bool {
+        self.core.names().hold().is_some_and(|it| {
+            it.keyspaces.contains(&keyspace)
+                && self.cluster_time().is_some_and(|now| it.is_active(now))
+        })
+    }
+
     /// Begins a [hold](dunlin_protocol::Hold), and returns once no quorum is unaware of it. Without
     /// keyspaces, ends the hold with this id.
     #[doc(hidden)]

@@ -2,6 +2,8 @@
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use dunlin_client::{Client, OpId, Status, retry};
+
 use crate::run::Run;
 
 /// How far the work is, and what it has to say. Clones show the same work.
@@ -13,6 +15,7 @@ struct State {
     counts: Counts,
     notes: Vec<String>,
     partial_run: Option<Run>,
+    hold: Option<OpId>,
 }
 
 /// How far the work is.
@@ -48,6 +51,24 @@ impl Progress {
 
     pub(crate) fn set_partial_run(&self, run: Option<Run>) {
         self.lock().partial_run = run;
+    }
+
+    pub(crate) fn set_hold(&self, id: OpId) {
+        self.lock().hold = Some(id);
+    }
+
+    /// Lets transactions continue, after a backup that [holds
+    /// them](crate::BackupOptions::holds_transactions) was dropped. Otherwise that takes 30 s.
+    pub async fn end_hold(&self, client: &Client) {
+        let Some(id) = self.lock().hold else { return };
+        if let Err(error) = retry(|| client.hold_transactions(id, &[])).await
+            && ![Status::Forbidden, Status::PreconditionFailed].contains(&error.status())
+        {
+            self.note(format!(
+                "transactions may stay held for 30 seconds: {error}"
+            ));
+        }
+        self.lock().hold = None;
     }
 
     pub(crate) fn begin(&self, total: u64) {

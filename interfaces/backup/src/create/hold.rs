@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use dunlin_client::retry;
 use dunlin_protocol::{Hold, KeyspaceId, Millis, Serial};
 use tokio::time::timeout;
 
@@ -54,6 +53,7 @@ impl Backup {
         self.client = self.client.foreground();
         let client = self.client.clone();
         let id = client.draw_op_id();
+        self.progress.set_hold(id);
         let run = async {
             client.hold_transactions(id, &keyspaces).await?;
             self.held = Some(Held {
@@ -63,13 +63,7 @@ impl Backup {
             self.run().await
         };
         let ended = timeout(Hold::LASTS, run).await;
-        if let Err(error) = retry(|| client.hold_transactions(id, &[])).await
-            && self.held.is_some()
-        {
-            self.progress.note(format!(
-                "transactions stay held for up to 30 seconds: {error}"
-            ));
-        }
+        self.progress.end_hold(&client).await;
         let error = match ended {
             Ok(Ok(run)) if run.is_held => return Ok(with_counts_of(run, &last)),
             Ok(Err(error)) => error,

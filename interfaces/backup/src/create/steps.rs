@@ -104,6 +104,7 @@ impl Backup {
             skipped,
             part_of,
             is_held,
+            precedes_hold: self.options.holds_transactions && !is_held,
         }
     }
 

@@ -32,6 +32,9 @@ pub(crate) struct Manifest {
     /// Whether transactions were held back while it read.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) is_held: bool,
+    /// Whether it only prepares such a run.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) precedes_hold: bool,
 }
 
 /// How the keyspaces of a run were chosen.

@@ -67,6 +67,9 @@ impl Restore {
         restore.attempt.keyspaces = sources.len();
         let mut taken = Vec::new();
         for source in sources {
+            if source.precedes_hold {
+                restore.progress.note(format!("run {} is not held, so it may have half of a transaction: choose a held run from `dunlin backup list` with `--at`", source.run.id));
+            }
             match Box::pin(restore.plan_keyspace(source, &journal, &topology)).await? {
                 Ok(planned) => restore.keyspaces.push(planned),
                 Err(name) => taken.push(name),

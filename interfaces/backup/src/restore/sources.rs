@@ -22,6 +22,7 @@ pub(super) struct Source {
     pub(super) began: Millis,
     pub(super) saved: Saved,
     pub(super) skipped_by: Option<Stamp>,
+    pub(super) precedes_hold: bool,
 }
 
 /// The keyspaces that a restore was asked for.
@@ -40,6 +41,7 @@ impl Source {
             began: manifest.began,
             saved: saved.clone(),
             skipped_by: None,
+            precedes_hold: manifest.precedes_hold,
         }
     }
 }

@@ -80,3 +80,30 @@ fn a_run_resolves_the_claims_of_a_dead_node() {
         Ok(())
     });
 }
+
+#[test]
+fn an_interrupted_hold_is_ended_and_its_restore_warns() {
+    cluster(3).run(async |net| {
+        let (db, shelf) = (net.client().await?, Shelf::new());
+        let backup = shelf.backup(&db, |it| it.holds_transactions = true);
+        let (progress, mut running) = (backup.progress(), Box::pin(backup.once()));
+        while !db.is_held(dunlin_client::KeyspaceId::DEFAULT) {
+            assert!(
+                tokio::time::timeout(SECOND / 100, &mut running)
+                    .await
+                    .is_err()
+            );
+        }
+        drop(running);
+        progress.end_hold(&db).await;
+        db.transact([db.put("a", 1), db.put("b", 1)]).await?;
+        let plan = shelf.plan(&db, |it| super::default_as(it, "copy")).await?;
+        assert!(
+            plan.progress()
+                .take_notes()
+                .concat()
+                .contains("is not held")
+        );
+        Ok(())
+    });
+}

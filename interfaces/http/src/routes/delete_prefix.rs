@@ -74,10 +74,9 @@ pub(super) async fn delete_prefix(
     let target = Target::of(head.uri.path())?;
     let (level, limit) = (query.level()?, query.integer::<u32>("limit")?);
     let timeout = query.timeout(app.longest_timeout)?.unwrap_or(TIMEOUT);
-    let has_empty_prefix = query
-        .clone()
-        .bytes("prefix")
-        .is_some_and(|it| it.is_empty());
+    let empty = ["prefix", "start", "end"]
+        .into_iter()
+        .find(|it| query.clone().bytes(it).is_some_and(|it| it.is_empty()));
     let (mut bounds, mut is_confirmed) = (Bounds::of(&mut query)?, query.consent("confirm")?);
     query.end()?;
     headers::refuse_conditions(&head.headers, "delete each key with its own condition")?;
@@ -85,10 +84,10 @@ pub(super) async fn delete_prefix(
     let limit = limit.unwrap_or(USUAL_DELETED);
     if let Some(collection) = &target.collection {
         // A script may have filled it in from a variable that is not set.
-        if has_empty_prefix {
-            return Err(Problem::invalid(
-                "`prefix` is empty: leave it out to delete the whole map or set",
-            ));
+        if let Some(name) = empty {
+            return Err(Problem::invalid(format!(
+                "`{name}` is empty: leave it out to delete the whole map or set"
+            )));
         }
         (bounds, is_confirmed) = (bounds.within(collection)?, true);
     }

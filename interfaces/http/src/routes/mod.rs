@@ -77,6 +77,8 @@ pub(crate) struct Shared {
     metrics: Metrics,
     /// The memory that the values of all clients share.
     budget: Budget,
+    /// The transactions that may wait for a backup.
+    held: tokio::sync::Semaphore,
     peers: readiness::PeerReports,
     stall_timeout: Duration,
     longest_timeout: Duration,
@@ -94,6 +96,7 @@ pub(crate) fn router(front: Front) -> Router {
         },
         metrics: Metrics::new(front.metrics),
         budget: front.budget,
+        held: tokio::sync::Semaphore::new(transact::MAX_HELD),
         peers: readiness::PeerReports::default(),
         stall_timeout: settings.stall_timeout,
         longest_timeout: settings.longest_timeout,

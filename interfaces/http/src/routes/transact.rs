@@ -23,6 +23,10 @@ use crate::id::Id;
 use crate::problem::Problem;
 use crate::request::{Query, Target, headers, operation_id, session};
 
+/// Maximum number of transactions that wait for a backup. More would take the memory and the
+/// connections of other requests.
+pub(super) const MAX_HELD: usize = 32;
+
 /// Checks, reads and writes that take effect together, or not at all.
 #[derive(Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
@@ -116,6 +120,17 @@ pub(super) async fn transact(
     if let Some((id, now)) = id.zip(client.cluster_time()) {
         operation_id::check(id.op_id(), now)?;
     }
+    let is_held = writes && client.keyspace_id().is_some_and(|it| client.is_held(it));
+    let _waiting = is_held
+        .then(|| app.held.try_acquire())
+        .transpose()
+        .map_err(|_| {
+            Problem::not_sent(
+                dunlin_client::Status::Overloaded,
+                id,
+                "a backup holds transactions back, for at most 30 seconds",
+            )
+        })?;
     let memory = items.len() * size_of::<TransactionItem>() + gets.min(1) * MAX_BYTES;
     let reserved = budget.until(deadline).reserve_more(memory).await?;
     let mut checked = Vec::with_capacity(items.len());

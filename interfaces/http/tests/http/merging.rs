@@ -91,6 +91,7 @@ fn refusals_say_why() {
         ("GET", "watch/shop?map=a&prefix=b", "", 400, "`prefix`"),
         ("GET", "watch/shop?map=", "", 400, "empty"),
         ("DELETE", "maps/shop/a/", "", 400, "empty"),
+        ("DELETE", "maps/shop/a?end=", "", 400, "empty"),
         ("DELETE", "maps/shop/a?prefix=", "", 400, "empty"),
         ("POST", "maps/shop/a:delete", r#"{"key": ""}"#, 400, "empty"),
         ("PUT", "sets/shop/a/b", "1", 400, "no value"),

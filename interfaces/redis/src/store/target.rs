@@ -81,7 +81,14 @@ impl Target {
     /// Returns whether bare writes may share a transaction. Its stored results would count towards
     /// a byte quota, and a failed attempt towards a request quota.
     pub(crate) fn allows_groups(&self) -> bool {
-        self.is_serial() && self.has_conditions && !self.overlaps && !self.has_quota
+        self.is_serial()
+            && self.has_conditions
+            && !self.overlaps
+            && !self.has_quota
+            && !self
+                .client
+                .keyspace_id()
+                .is_some_and(|it| self.client.is_held(it))
     }
 
     /// Returns a target for several requests that must reach the same keyspace.

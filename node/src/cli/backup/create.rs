@@ -87,10 +87,13 @@ pub(super) async fn run(
         let progress = backup.progress();
         let mut failures = super::permanent::Failures::default();
         if !follows {
-            return print(
-                &shown(common, true, &progress, backup.once()).await?,
-                output,
-            );
+            let ended = shown(common, true, &progress, backup.once()).await;
+            Box::pin(progress.end_hold(client)).await;
+            progress
+                .take_notes()
+                .iter()
+                .for_each(|it| say(&format!("note: {it}")));
+            return print(&ended?, output);
         }
         let mut has_run = false;
         loop {

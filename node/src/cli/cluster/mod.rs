@@ -87,6 +87,7 @@ pub(crate) async fn status(common: &Common, output: &mut Output) -> Result<(), F
     // The nodes tell nothing about the contents of the other keyspaces.
     let mut topology = Topology::clone(&topology);
     topology.keyspaces.retain(|it| rights.can_read(&it.name));
+    let is_held = topology.live_keyspaces().any(|it| client.is_held(it.id));
     let trouble = states.iter().filter(|state| !state.is_ready()).count();
     let failure = (trouble > 0).then(|| {
         let message = format!(
@@ -104,6 +105,7 @@ pub(crate) async fn status(common: &Common, output: &mut Output) -> Result<(), F
         object.insert("quorum_writes".to_owned(), writes.word().into());
         object.insert("availability".to_owned(), json!(availability));
         object.insert("moving_partitions".to_owned(), moves.partitions.into());
+        object.insert("transactions_held".to_owned(), is_held.into());
         object.insert("obstacles".to_owned(), obstacles.into());
         object.insert("setting_differences".to_owned(), differences.into());
         object.insert("auto_remove".to_owned(), json!(removal));
@@ -163,6 +165,9 @@ pub(crate) async fn status(common: &Common, output: &mut Output) -> Result<(), F
         })?;
     }
     lags::print(&lags, &topology, output)?;
+    if is_held {
+        output.line("a backup holds transactions back, for at most 30 seconds")?;
+    }
     ages.print(&topology, output)?;
     moves::print(&moves, output)?;
     obstacles.iter().try_for_each(|line| output.line(line))?;
