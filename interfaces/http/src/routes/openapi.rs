@@ -308,7 +308,7 @@ fn complete(document: &mut Value) {
     }
 }
 
-/// Derives the paths of maps or sets from those of keys, whose handlers they share.
+/// Derives the paths of maps or sets from the key paths, whose handlers they share.
 fn add_collection(paths: &mut Value, kind: &str, part: &str) {
     const INAPPLICABLE: [&str; 3] = ["key", "confirm", "outcome"];
     let segment = |name: &str| {
