@@ -94,7 +94,7 @@ fn change_of(conditions: &[Condition], mutation: &Mutation) -> Change {
     }
 }
 
-pub(super) fn ending_of(call: Call, op: &OpRecord) -> Ending {
+pub(super) fn ending_of(call: Call, op: &OpRecord, may_meet_text: bool) -> Ending {
     let Outcome {
         status,
         version,
@@ -137,6 +137,8 @@ pub(super) fn ending_of(call: Call, op: &OpRecord) -> Ending {
             number: *told,
         }),
         (_, Status::PreconditionFailed) => Ending::Done(Reply::ConditionFailed { version }),
+        // Its duplicate has got `NOT_A_NUMBER`, which rules the id out.
+        (_, Status::NotApplied) if may_meet_text => Ending::Failed,
         // In a healthy cluster nothing else leads to this (docs/protocol.md 2.1).
         (_, Status::NotApplied) if op.must_succeed && op.has_own_id => {
             Ending::Done(Reply::ConditionFailed {

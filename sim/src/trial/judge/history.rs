@@ -115,6 +115,18 @@ impl Case<'_> {
         })
     }
 
+    /// Whether an operation is a refused increment that may have met a non-numeric value.
+    fn may_meet_text(self, op: &OpRecord) -> bool {
+        let stores_text = |it: &OpRecord| {
+            it.may_have_written()
+                && it.invoked < op.returned
+                && it.bytes().is_some_and(|it| it.contains(&b' '))
+        };
+        op.outcome.status == Status::NotApplied
+            && matches!(call_of(&op.intent.action), Call::Increment(_))
+            && self.key.ops.iter().any(stores_text)
+    }
+
     fn event_of(self, op: &OpRecord) -> Event {
         let call = call_of(&op.intent.action);
         // Only `off` takes a covered write below a quorum.
@@ -137,7 +149,7 @@ impl Case<'_> {
             },
             expiry: self.expiry(op),
             invoked_at: op.invoked.0,
-            returned: Some((op.returned.0, ending_of(call, op))),
+            returned: Some((op.returned.0, ending_of(call, op, self.may_meet_text(op)))),
             life: 0,
         }
     }

@@ -93,6 +93,9 @@ impl Operator {
     }
 
     fn say(&self, what: impl std::fmt::Display) {
+        self.journal
+            .copy_time
+            .set(super::users::inserts::time_to_copy(&self.journal));
         self.world().note(format!("an operator {what}"));
     }
 

@@ -1,5 +1,6 @@
 //! Doctored facts. Each excuse holds only with the fact that it rests on.
 
+mod duplicates;
 mod rollbacks;
 
 use std::time::Duration;
