@@ -76,6 +76,11 @@ impl Client {
                         sleep(BACKOFF).await;
                     }
                 }
+                // The other members that the client knows may be gone, so a retry needs new ones.
+                Err(error) if error.status() == Status::NotReady => {
+                    _ = self.core.refresh(topology.epoch, timeout / 4).await;
+                    return Err(error);
+                }
                 ended => return ended.map(drop),
             }
         }

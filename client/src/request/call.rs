@@ -27,6 +27,7 @@ impl Call<'_> {
     pub(super) async fn run(self) -> Result<(KeyspaceId, Ended), Error> {
         let (client, mut timeout) = (&self.draft.client, self.draft.timeout);
         let (mut first, mut is_in_doubt) = (self.draft.take_first(), false);
+        let mut tried_in = None;
         if let Some(first) = first.take_if(|it| it.tried.is_some()) {
             let keyspace = first.keyspace;
             if let Some(ended) = Box::pin(self.resume(first)).await {
@@ -56,6 +57,14 @@ impl Call<'_> {
                 }
                 timeout = self.left();
             }
+            // A chosen id was left to `recall`, which cannot ask a keyspace with `serial` off.
+            if let Some(keyspace) = tried_in.filter(|it| {
+                names.topology.is_serial_off(*it)
+                    && !binding.as_ref().is_ok_and(|now| now.keyspace == *it)
+            }) {
+                let why = "the write may have been applied before its keyspace was renamed";
+                return Ok((keyspace, self.end(Status::OutcomeUnknown, why)));
+            }
             let (binding, action) = (binding?, instead.as_ref().unwrap_or(self.action));
             let (keyspace, call) = (binding.keyspace, Call { action, ..self });
             let first = first
@@ -66,6 +75,7 @@ impl Call<'_> {
                 ended = ended.after_doubt();
             }
             is_in_doubt |= ended.outcome.status.is_indefinite() && ended.refused_with.is_none();
+            tried_in = tried_in.or(is_in_doubt.then_some(keyspace));
             if !ended.is_displaced {
                 return Ok((binding.fix(), ended));
             }

@@ -205,7 +205,7 @@ impl Call<'_> {
         call.send_by_id(keyspace).await
     }
 
-    fn end(self, status: Status, why: &str) -> Ended {
+    pub(super) fn end(self, status: Status, why: &str) -> Ended {
         Ended::unsent(Outcome::because(status, why), self.op_id)
     }
 }

@@ -258,6 +258,10 @@ impl Operator {
             && self.client.cluster_version() >= Version::FAILOVER;
         self.say(format!("alters keyspace {space}: {rule}"));
         let alter = async |rule: &Rule| {
+            // A rollback may have undone the upgrade.
+            if rule.regional.survives_region && self.client.cluster_version() < Version::FAILOVER {
+                self.client.finish_upgrade(recovery::TIMEOUT).await?;
+            }
             let settings = with_defaults(rule, space, journal, &self.client);
             self.client
                 .alter_keyspace_with(&journal.name_of(space), &settings)
