@@ -167,7 +167,10 @@ pub(super) fn need_for(topology: &Topology, node: NodeId, removed: usize) -> Opt
             .filter(|it| it.since(node).is_some())
         {
             let is_only_local = rule.serial == Serial::Off && !replicas.nodes().any(is_near);
-            if is_only_local || !replicas.has_quorum(|it| it != node) {
+            // The leave replaces the node in New, and a majority of Old has every write (1.9).
+            let mut old = replicas.clone();
+            old.new = None;
+            if is_only_local || !old.has_quorum(|it| it != node) {
                 return Some("a quorum needs it");
             }
             let mut replicas = replicas.clone();
