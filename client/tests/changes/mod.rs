@@ -85,3 +85,16 @@ async fn a_change_is_sent_again_in_the_newest_epoch() {
     let changed = client.change_members(Change::Leave(NodeId(2)), Duration::from_secs(30));
     assert_eq!(changed.await, Ok(()));
 }
+
+#[tokio::test]
+async fn a_sick_last_contact_still_names_the_new_members() {
+    let cluster = Cluster::start(1, |_, _, _| outcome(Status::NotReady));
+    let client = Client::connect(cluster.options()).await.expect("connected");
+    cluster.next_epoch();
+    let changed = client.change_members(Change::Leave(NodeId(2)), Duration::from_secs(2));
+    assert_eq!(
+        changed.await.map_err(|it| it.status()),
+        Err(Status::NotReady)
+    );
+    assert_eq!(client.topology().epoch, Epoch(2));
+}

@@ -287,3 +287,32 @@ async fn an_id_applies_once_and_has_one_outcome() {
     send(http, PATH, Some("01JD7Z0M8T00000Q3WPNC2X5RV"), &pay(1)).expect(410);
     assert_eq!(balances(http), json!(["4", "5"]));
 }
+
+#[tokio::test]
+async fn only_some_transactions_wait_for_a_backup() -> dunlin_sim::Result {
+    let setup = Setup::new();
+    let admin = setup.cluster.client().await?;
+    let (id, mut http) = (admin.draw_op_id(), setup.connect());
+    admin
+        .hold_transactions(id, &[dunlin_client::KeyspaceId::DEFAULT])
+        .await?;
+    // The interface learns of the hold.
+    http.send("GET", "/v1/keyspaces", &[], b"").expect(200);
+    let (sender, mut answers) = tokio::sync::mpsc::unbounded_channel();
+    for key in 0..33 {
+        let (mut http, sender) = (setup.connect(), sender.clone());
+        let items = json!([put(&format!("a{key}"), "1"), put(&format!("b{key}"), "1")]);
+        let path = format!("{PATH}?timeout=30s");
+        std::thread::spawn(move || sender.send(send(&mut http, &path, None, &items).json()));
+    }
+    let refused = answers.recv().await.ok_or("no answer")?;
+    assert_eq!(
+        json!([refused["code"], refused["in_doubt"]]),
+        json!(["OVERLOADED", false])
+    );
+    admin.hold_transactions(id, &[]).await?;
+    for _ in 0..32 {
+        assert_eq!(answers.recv().await.ok_or("no answer")?["applied"], true);
+    }
+    Ok(())
+}
