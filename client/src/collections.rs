@@ -69,7 +69,15 @@ impl Client {
     #[doc(hidden)]
     #[must_use]
     pub fn requiring_merging(mut self) -> Self {
-        self.needs_merging = true;
+        self.needs_merging = Some(true);
+        self
+    }
+
+    /// Makes all requests fail if the keyspace is merging, as S3 and Redis need.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn refusing_merging(mut self) -> Self {
+        self.needs_merging = Some(false);
         self
     }
 

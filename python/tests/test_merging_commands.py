@@ -43,6 +43,7 @@ def test_maps_and_sets(run: Run) -> None:
     assert run("map delete a/b") == "deleted 2 keys\n"
     assert run("set items a/b") == "m\n"
     assert run("set contains a/b m") == "true\n"
+    assert "is a merging keyspace" in run("cluster set redis.databases default,cells", code=2)
     event = json.loads(run("watch --prefix a --initial --count 1 --json"))
     assert (event["type"], event["name"], event["field"]) == ("set", "a/b", "m")
     run("set delete a/b")

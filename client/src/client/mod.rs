@@ -58,8 +58,8 @@ pub struct Client {
     pub(crate) pin: Option<Arc<KeyspacePin>>,
     pub(crate) history: Arc<Mutex<History>>,
     pub(crate) is_background: bool,
-    /// Whether its requests fail unless the keyspace is merging.
-    pub(crate) needs_merging: bool,
+    /// Whether its requests need a merging keyspace, or a plain one. `None` takes both.
+    pub(crate) needs_merging: Option<bool>,
 }
 
 /// The state of a cluster, as one of its nodes sees it.
@@ -169,7 +169,7 @@ impl Client {
                 pin: None,
                 history: Arc::default(),
                 is_background: false,
-                needs_merging: false,
+                needs_merging: None,
             })
         })
     }

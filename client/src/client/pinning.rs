@@ -198,8 +198,10 @@ impl Client {
             let (fixed, names) = (self.fixed(), self.core.names());
             let holder = names.holder(name);
             let meant = holder.filter(|_| fixed.is_none() || fixed == holder);
-            let Some(keyspace) = meant.filter(|it| !self.needs_merging || names.is_merging(*it))
-            else {
+            let Some(keyspace) = meant.filter(|it| {
+                self.needs_merging
+                    .is_none_or(|needed| needed == names.is_merging(*it))
+            }) else {
                 // A node vouches for a topology only by saying that it has no newer one.
                 refreshes += 1;
                 let epoch = Some(names.topology.epoch);
@@ -210,7 +212,7 @@ impl Client {
                         continue;
                     }
                     return Err(match fixed {
-                        _ if meant.is_some() => not_merging(name),
+                        _ if meant.is_some() => wrong_kind(name, self.needs_merging == Some(true)),
                         Some(_) => Error::keyspace_changed(name),
                         None => Error::no_keyspace(name),
                     });
@@ -238,10 +240,16 @@ impl Client {
     }
 }
 
-fn not_merging(name: &str) -> Error {
-    let why = format!(
-        "maps and sets need a merging keyspace, and `{name}` is not one: create another with `dunlin keyspace create NAME --merging`"
-    );
+fn wrong_kind(name: &str, needs_merging: bool) -> Error {
+    let why = if needs_merging {
+        format!(
+            "maps and sets need a merging keyspace, and `{name}` is not one: create another with `dunlin keyspace create NAME --merging`"
+        )
+    } else {
+        format!(
+            "`{name}` is a merging keyspace, which S3 and Redis cannot use: reach its maps and sets over HTTP, or choose another keyspace"
+        )
+    };
     Error::refused(Status::InvalidArgument, why)
 }
 

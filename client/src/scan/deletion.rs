@@ -152,7 +152,7 @@ impl DeletePrefix {
     #[doc(hidden)]
     pub async fn run(mut self, hooks: &mut impl DeleteHooks) -> DeleteReport {
         // Deleting a small map or set is an interactive request.
-        self.deletion.client.is_background |= !self.deletion.client.needs_merging;
+        self.deletion.client.is_background |= self.deletion.client.needs_merging != Some(true);
         let scanned = async {
             let mut pages = self.keys()?;
             while let Some(entries) = pages.next_with_retries().await? {
@@ -181,7 +181,7 @@ impl DeletePrefix {
         hooks: &mut impl DeleteHooks,
     ) -> DeleteReport {
         self.deletion.client.is_background |=
-            timeout >= PACED_SLICE && !self.deletion.client.needs_merging;
+            timeout >= PACED_SLICE && self.deletion.client.needs_merging != Some(true);
         let scanned = async {
             let pages = narrow(self.scan()?).sorted().timeout(timeout).pages();
             self.deletion.slice(pages, timeout, hooks).await

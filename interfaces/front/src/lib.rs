@@ -38,7 +38,7 @@ pub use deadline::Deadline;
 pub use gate::{Disruption, Gate};
 pub use levels::{Levels, is_serial_off};
 pub use live::Live;
-pub use refusal::{authorize, refusal, refuse_merging};
+pub use refusal::{authorize, refusal};
 pub use settings::Settings;
 #[cfg(feature = "listener")]
 pub use {

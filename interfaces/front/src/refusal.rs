@@ -1,7 +1,7 @@
 //! The errors of a front end itself, which have the same form as the cluster's.
 
 pub(crate) use dunlin_client::Error;
-use dunlin_client::{Client, Counts, Status};
+use dunlin_client::{Counts, Status};
 use dunlin_protocol::{Right, Rights};
 
 /// Returns the error of a request that had no effect.
@@ -23,16 +23,4 @@ pub fn authorize(rights: &Rights, keyspace: &str, needed: Right) -> Result<(), E
         return Err(refusal(Status::Forbidden, message));
     }
     Ok(())
-}
-
-/// Fails if the client's keyspace is merging in its cached topology.
-pub fn refuse_merging(client: &Client) -> Result<(), Error> {
-    if !client.keyspace_id().is_some_and(|it| client.is_merging(it)) {
-        return Ok(());
-    }
-    let message = format!(
-        "`{}` is a merging keyspace, which S3 and Redis cannot use: reach its maps and sets over HTTP, or choose another keyspace",
-        client.keyspace()
-    );
-    Err(refusal(Status::InvalidArgument, message))
 }

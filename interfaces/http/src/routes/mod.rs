@@ -168,10 +168,13 @@ fn json_response(body: &impl Serialize) -> Response {
 }
 
 async fn unknown(request: Request) -> Problem {
-    let message = format!(
-        "there is nothing at {}: keys are at /v1/kv/default/KEY",
-        request.uri().path()
-    );
+    let path = request.uri().path();
+    let hint = match path.split('/').nth(2) {
+        Some("maps") => "maps are at /v1/maps/KEYSPACE/NAME",
+        Some("sets") => "sets are at /v1/sets/KEYSPACE/NAME",
+        _ => "keys are at /v1/kv/default/KEY",
+    };
+    let message = format!("there is nothing at {path}: {hint}");
     Problem::http(StatusCode::NOT_FOUND, message)
 }
 

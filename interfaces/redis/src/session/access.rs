@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use dunlin_client::{Consistency, Error, Level, boxed};
-use dunlin_front::{authorize, refuse_merging};
+use dunlin_front::authorize;
 use dunlin_protocol::Right;
 
 use super::Session;
@@ -100,10 +100,10 @@ impl Session {
                 .host
                 .client()?
                 .in_keyspace(self.keyspace())
-                .new_session();
+                .new_session()
+                .refusing_merging();
             if client.keyspace_id().is_none_or(|it| client.is_merging(it)) {
                 boxed(client.resolve_keyspace()).await?;
-                refuse_merging(&client)?;
             }
             if let Some(earlier) = &self.target {
                 client = client.in_session_of(&earlier.client);

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use dunlin_client::{Error, boxed};
-use dunlin_front::{AuditEntry, authorize, refuse_merging};
+use dunlin_front::{AuditEntry, authorize};
 use dunlin_protocol::{Key, Right, Rights, Version};
 
 use super::Session;
@@ -158,7 +158,7 @@ impl Session {
         lease: &mut Lease,
     ) -> Result<Reply, Reply> {
         let service = self.service.clone();
-        let reply = match which {
+        match which {
             Whole::Count => self.target().count().await,
             Whole::Keys => self.target().keys(&Glob::new(&words[1])?, lease).await,
             Whole::Scan => {
@@ -170,16 +170,12 @@ impl Session {
                     )
                     .await
             }
-            Whole::Flush => return self.flush(&[self.keyspace().to_owned()], &words[1..]).await,
+            Whole::Flush => self.flush(&[self.keyspace().to_owned()], &words[1..]).await,
             Whole::FlushAll => {
-                return self
-                    .flush(&self.config.clone().databases, &words[1..])
-                    .await;
+                self.flush(&self.config.clone().databases, &words[1..])
+                    .await
             }
-        };
-        // The scan may have revealed that the name has moved.
-        refuse_merging(&self.target().client)?;
-        reply
+        }
     }
 
     async fn flush(&mut self, keyspaces: &[String], mode: &[Bytes]) -> Result<Reply, Reply> {
@@ -206,9 +202,11 @@ impl Session {
                 .client()?
                 .without_session()
                 .in_keyspace(keyspace)
+                .refusing_merging()
                 .pinned();
-            boxed(client.resolve_keyspace()).await?;
-            refuse_merging(&client).map_err(|error| fail(audit(keyspace), error))?;
+            boxed(client.resolve_keyspace())
+                .await
+                .map_err(|error| fail(audit(keyspace), error))?;
             clients.push(client);
         }
         for (keyspace, client) in keyspaces.iter().zip(clients) {

@@ -9,7 +9,6 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use dunlin_client::{Client, Error, InOrder, Write, boxed, join_all};
-use dunlin_front::refuse_merging;
 use dunlin_protocol::message::Batch;
 use twox_hash::XxHash3_64;
 
@@ -112,27 +111,14 @@ impl Wave {
 
     /// Carries out all writes, and the reads that fit into batches.
     pub(crate) async fn run(&mut self, target: &Target, updates: &Arc<Updates>) {
-        self.send(target, updates).await;
-        // A read may have revealed that the name has moved. Nodes refuse serial writes there.
-        if !self.has_writes
-            && let Err(error) = refuse_merging(&target.client)
-        {
-            self.fail(&error);
-        }
-    }
-
-    fn fail(&mut self, error: &Error) {
-        for group in &mut self.groups {
-            group.progress = failed(error.clone());
-        }
-    }
-
-    async fn send(&mut self, target: &Target, updates: &Arc<Updates>) {
         // The request of a group counts only one of its commands towards the quota.
         let steps = self.groups.iter().flat_map(|it| it.steps.as_slice());
         let merged = steps.map(Step::count).sum::<usize>() - self.groups.len();
         if let Err(error) = target.client.charge(merged).await {
-            return self.fail(&error);
+            for group in &mut self.groups {
+                group.progress = failed(error.clone());
+            }
+            return;
         }
         // The client batches single requests across connections.
         if let [group] = &mut self.groups[..] {

@@ -146,7 +146,14 @@ fn commands_that_share_a_request_each_count_towards_the_quota() {
 
 #[test]
 fn a_merging_keyspace_is_refused() {
-    simulate(1, async |net, admin| {
+    refuses_merging(|it| it.databases = vec!["db".into()]);
+    refuses_merging(|it| {
+        (it.databases, it.consistency) = (vec!["db".into()], dunlin_client::Level::Quorum.into())
+    });
+}
+
+fn refuses_merging(configure: fn(&mut dunlin_redis::Config)) {
+    simulate(1, async move |net, admin| {
         let merging = dunlin_client::KeyspaceSettings::default().merging();
         admin.create_keyspace_with("other", &merging).await?;
         admin.create_keyspace("db", &[]).await?;
@@ -156,9 +163,11 @@ fn a_merging_keyspace_is_refused() {
                 admin.rename_keyspace(from, to).await.expect("it is free");
             }
         };
-        let redis = &mut connect(&net.client().await?, |it| it.databases = vec!["db".into()]);
+        let redis = &mut connect(&net.client().await?, configure);
         for command in [
             "GET m/map/f",
+            "MGET m/map/f m/map/g",
+            "DBSIZE",
             "SET m/map/f 2",
             "DEL m/map/f",
             "KEYS *",

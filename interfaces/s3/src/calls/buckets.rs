@@ -3,7 +3,7 @@
 use axum::http::StatusCode;
 use axum::response::Response;
 use dunlin_client::{Status, boxed};
-use dunlin_front::{AuditEntry, Boxed, authorize, refuse_merging};
+use dunlin_front::{AuditEntry, Boxed, authorize};
 use dunlin_protocol::Right;
 
 use super::response::{detached, empty, set};
@@ -81,7 +81,8 @@ impl Call {
                 .keyspace_named(name)
                 .is_some()
         {
-            refuse_merging(&client.in_keyspace(name))?;
+            // This refuses a merging keyspace.
+            self.bucket(name, Right::Write).await?;
             return Err(exists());
         }
         self.audited(

@@ -15,7 +15,7 @@ use std::sync::Arc;
 use axum::response::Response;
 use dunlin_client::{Consistency, boxed};
 use dunlin_front::web::{STREAM_BYTES, Source};
-use dunlin_front::{Budget, Front, Pass, Reserved, refuse_merging};
+use dunlin_front::{Budget, Front, Pass, Reserved};
 use dunlin_protocol::{Right, Rights};
 
 use crate::error::{Code, Result};
@@ -72,7 +72,6 @@ impl Call {
         let pass = self.caller.pass.clone();
         let pass = pass.bound_to(&bucket.client, operation.right());
         bucket.guard_with(move || Ok(pass.check()?));
-        let client = bucket.client.clone();
         let handling = match operation {
             Operation::GetObject | Operation::HeadObject => boxed(self.get_object(bucket)),
             Operation::GetObjectTagging => boxed(self.get_tagging(bucket)),
@@ -101,16 +100,7 @@ impl Call {
                 unreachable!("they were handled above")
             }
         };
-        let response = handling.await;
-        // The request itself may have revealed that the name has moved.
-        if operation.right() == Right::Read
-            || response
-                .as_ref()
-                .is_err_and(|it| it.code == Code::InvalidArgument)
-        {
-            refuse_merging(&client)?;
-        }
-        response
+        handling.await
     }
 
     /// The only way to a keyspace's keys, which checks the caller's right.
@@ -123,7 +113,6 @@ impl Call {
         if client.keyspace_id().is_none_or(|it| client.is_merging(it)) {
             boxed(bucket.client.resolve_keyspace()).await?;
         }
-        refuse_merging(&bucket.client)?;
         Ok(bucket)
     }
 

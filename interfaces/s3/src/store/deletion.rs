@@ -7,7 +7,7 @@
 use std::time::Duration;
 
 use dunlin_client::{Client, Consistency, Level, OpId, boxed};
-use dunlin_front::{Boxed, is_serial_off, refuse_merging};
+use dunlin_front::{Boxed, is_serial_off};
 use dunlin_protocol::Version;
 
 use super::Bucket;
@@ -28,7 +28,6 @@ impl Bucket {
             let (client, name) = (&self.client, self.client.keyspace());
             // This fixes the keyspace that is both checked and dropped.
             let id = client.resolve_keyspace().await?;
-            refuse_merging(client)?;
             if !self.is_empty().await? {
                 return Err(not_empty());
             }

@@ -18,7 +18,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use dunlin_client::{Client, Consistency, Level};
-use dunlin_front::{Levels, is_serial_off, refuse_merging};
+use dunlin_front::{Levels, is_serial_off};
 
 use crate::error::Result;
 
@@ -56,7 +56,7 @@ impl Bucket {
     /// Uses the client's keyspace. Conditions are serial at any `consistency`.
     pub fn new(client: &Client, consistency: Option<Consistency>) -> Self {
         Self {
-            client: client.pinned(),
+            client: client.pinned().refusing_merging(),
             min_part_len: 5 << 20,
             levels: Levels::new(consistency),
             guard: Guard(Arc::new(|| Ok(()))),
@@ -69,7 +69,6 @@ impl Bucket {
     }
 
     fn check_rights(&self) -> Result<()> {
-        refuse_merging(&self.client)?;
         self.guard.0()
     }
 

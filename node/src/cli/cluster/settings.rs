@@ -102,13 +102,21 @@ async fn set(common: &Common, client: &Client, change: &SettingChange) -> Result
         // The list only grows, so a typo would stay.
         let topology = client.refresh_topology().await?;
         let known = client.cluster_settings().list(change.setting);
-        let mut new = entries
+        let new = entries
             .split(',')
             .filter(|name| !known.iter().any(|it| it == name));
-        if let Some(name) = new.find(|it| topology.keyspace_named(it).is_none()) {
-            let message =
-                format!("there is no keyspace `{name}`: run `dunlin keyspace create {name}` first");
-            return Err(Failure::new(Status::UnknownKeyspace, message));
+        for name in new {
+            if topology.keyspace_named(name).is_none() {
+                let message = format!(
+                    "there is no keyspace `{name}`: run `dunlin keyspace create {name}` first"
+                );
+                return Err(Failure::new(Status::UnknownKeyspace, message));
+            }
+            client
+                .in_keyspace(name)
+                .refusing_merging()
+                .resolve_keyspace()
+                .await?;
         }
     }
     client

@@ -39,7 +39,7 @@ pub(super) fn check(keyspace: &Keyspace, key: &Key, len: usize) -> Result<(), Ou
     let (status, why) = match Cell::parse(key.as_bytes()) {
         _ if len > WHOLE_LEN => (
             Status::ValueTooLarge,
-            "a field has at most 256 KiB: store larger values in another keyspace, and refer to them",
+            "a field has at most 256 KiB, whatever the settings: store larger values in another keyspace, and refer to them",
         ),
         None => (
             Status::InvalidArgument,
