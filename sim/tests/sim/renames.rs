@@ -377,3 +377,38 @@ fn after_a_rollback_a_client_asks_the_members_that_joined_since() {
         Ok(())
     });
 }
+
+#[test]
+fn a_plain_write_with_a_chosen_id_stays_in_doubt_after_a_rename() {
+    cluster().run(async |net| {
+        let admin = net.client().await?;
+        let serial_off = dunlin_client::KeyspaceSettings::default().merging();
+        admin.create_keyspace_with("live", &serial_off).await?;
+        let client = connect(&net).await?;
+        let put = |key: usize| {
+            client
+                .put(format!("{key}/map/f"), 1)
+                .consistency(Level::All)
+        };
+        for key in 0..6 {
+            put(key).await?;
+        }
+        net.pause(2);
+        let writes = Vec::from_iter((6..12).map(|key| {
+            // The id is later than the rename.
+            let id =
+                dunlin_client::Stamp::new(client.draw_op_id().wall() + SECOND, 0, 77 + key as u64);
+            let write = put(key).op_id(id).timeout(30 * SECOND);
+            tokio::spawn(write.into_future())
+        }));
+        net.sleep(SECOND / 10).await;
+        admin.rename_keyspace("live", "old").await?;
+        for write in writes {
+            let error = write.await?.expect_err("a replica is paused");
+            assert!(error.is_indefinite(), "{error}");
+        }
+        net.resume(2);
+        assert!(admin.in_keyspace("old").scan().count_keys().await? > 6);
+        Ok(())
+    });
+}
