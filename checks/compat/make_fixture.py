@@ -93,6 +93,15 @@ def fill(program: Path, home: Path) -> dict[str, object]:
             run("node", "auto-remove", "--after", "30d")
             run("keyspace", "alter", "carts", "--read-level", "local-quorum")
             run("token", "create", "lake", "--write", "carts", "--s3")
+        if b"\n  transact " in run("--help"):
+            run("cluster", "set", "s3.domain", "s3.example")
+            run("keyspace", "create", "shop", "--merging")
+            run("map", "put", "cart/1", "pens", "3", "--ttl", "36500d", "--keyspace", "shop")
+            run("set", "add", "tags", "red", "--keyspace", "shop")
+            keyspaces.append("shop")
+            items = [{"op": "incr", "key": key, "by": by} for key, by in [("ada", -5), ("bo", 5)]]
+            (home / "transfer").write_text("\n".join(map(json.dumps, items)))
+            run("transact", "transfer")
         run("backup", "create", "backup")
         run("put", "between", "two runs")
         run("delete", "key-0")

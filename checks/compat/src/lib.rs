@@ -1,8 +1,8 @@
 //! Programs that were written against earlier releases, and must compile and pass with every later
 //! one.
 //!
-//! Each module is named after the commit of its release, and is frozen. If it fails, mend the
-//! library and not the module. A new release gets a module of its own for what it adds.
+//! Each module is named after its release, and is frozen. If it fails, fix the library and not the
+//! module. A new release gets a module of its own for what it adds.
 
 #![cfg(test)]
 #![allow(deprecated, reason = "deprecated names have to work, too")]
@@ -33,3 +33,6 @@ mod release_b4f6752c {
     mod client_types;
     mod sim;
 }
+
+#[allow(dead_code, reason = "it is enough that this compiles")]
+mod release_0_1_2;

@@ -112,7 +112,7 @@ fn a_new_cluster_has_the_newest_version() {
 /// A node that goes back has to read what this binary stores before the finish.
 #[test]
 fn a_topology_is_stored_as_the_release_of_its_version_did() {
-    for release in ["2bbb64f", "01ec013d", "b4f6752c"] {
+    for release in ["2bbb64f", "01ec013d", "b4f6752c", "0.1.2"] {
         let home = unpack(release);
         let disk = FileDisk::open_to_read(home.path("d/n1/data"));
         let stored = load_blob(&disk, "TOPOLOGY").expect("valid").expect("there");
@@ -165,6 +165,12 @@ fn a_cluster_of_b4f6752c_opens_and_its_backup_and_tokens_work() {
     cluster_opens_and_its_backup_and_tokens_work("b4f6752c", 3);
 }
 
+#[test]
+#[ignore = "long"]
+fn a_cluster_of_0_1_2_opens_and_its_backup_and_tokens_work() {
+    cluster_opens_and_its_backup_and_tokens_work("0.1.2", 4);
+}
+
 fn cluster_opens_and_its_backup_and_tokens_work(release: &str, version: u32) {
     let home = unpack(release);
     home.dunlin("verify --data d/n1/data").expect(0);
@@ -198,12 +204,20 @@ fn cluster_opens_and_its_backup_and_tokens_work(release: &str, version: u32) {
     };
     use_tokens();
     assert_eq!(restore("before"), count("default") - 1);
-    if version >= 3 {
-        for (line, kept) in [
-            ("node auto-remove", "30d"),
-            ("keyspace show carts", "local-quorum"),
-            ("token list", "lake"),
-        ] {
+    for (since, line, kept) in [
+        (3, "node auto-remove", "30d"),
+        (3, "keyspace show carts", "local-quorum"),
+        (3, "token list", "lake"),
+        (4, "cluster show", "s3.example"),
+        (4, "map get cart/1 pens --keyspace shop", "3"),
+        (
+            4,
+            "restore backup --keyspace shop --as copy --yes",
+            "2 keys",
+        ),
+        (4, "set contains tags red --keyspace copy", "true"),
+    ] {
+        if version >= since {
             let shown = home.dunlin(line).expect(0);
             assert!(shown.text().contains(kept), "{}", shown.text());
         }
