@@ -64,7 +64,7 @@ pub enum ChangeError {
     },
     /// The change needs a region that has been failed over.
     #[error(
-        "the region {0:?} is suspended after a failover: run `dunlin region restore` first. Until then its nodes stay, because they may have unexported writes, and new keyspaces need `--replicas` and a home in other regions"
+        "the region {0:?} is suspended after a failover: run `dunlin region restore {0:?}` first. Until then its nodes stay, because they may have unexported writes, and new keyspaces need `--replicas` and a home in other regions"
     )]
     Suspended(String),
     /// A keyspace that should survive any region needs this one.

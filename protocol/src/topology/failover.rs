@@ -31,7 +31,7 @@ impl fmt::Display for Failover {
         let state = if self.is_restoring {
             "being restored: its homes move back once it has copied the data"
         } else {
-            "suspended after a failover: once its nodes are back, run `dunlin region restore`"
+            "suspended after a failover: once its nodes are back, run `dunlin region restore NAME`"
         };
         write!(f, "the region {:?} is {state}", self.region)
     }

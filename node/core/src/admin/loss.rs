@@ -150,9 +150,18 @@ impl KeyspaceLoss {
         let short = hit.iter().filter(|it| !it.has_quorum(|n| !is_down(&n)));
         let down = short.flat_map(|it| it.nodes().filter(|node| it.since(*node).is_some()));
         let abandoned = assignment.suspension().and_then(|Failover { region, .. }| {
-if gone.iter().any(|it| damage.topology.is_in(*it, region)) {
-Some("The writes that a failover has left only on these nodes can no longer be exported".to_owned())
-} else { (incomplete > 0).then(|| format!("The suspended region {region:?} has an older copy: afterwards, run `dunlin region restore` and import its files")) } });
+            if gone.iter().any(|it| damage.topology.is_in(*it, region)) {
+                let lost = "The writes that a failover has left only on these nodes can no longer \
+                            be exported";
+                return Some(lost.to_owned());
+            }
+            (incomplete > 0).then(|| {
+                format!(
+                    "The suspended region {region:?} has an older copy: afterwards, run \
+                     `dunlin region restore {region:?}` and import its files"
+                )
+            })
+        });
         Self {
             warnings: abandoned.into_iter().collect(),
             id: keyspace.id,

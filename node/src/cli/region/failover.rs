@@ -89,7 +89,7 @@ pub(super) async fn run(
     }
     plan.accept(client).await?;
     let line = format!(
-        "failed over from {name:?} to {:?}. Keep all other nodes running until `dunlin node wait` returns. Once the region is back, run `dunlin region restore`",
+        "failed over from {name:?} to {:?}. Keep all other nodes running until `dunlin node wait` returns. Once the region is back, run `dunlin region restore {name:?}`",
         plan.to
     );
     output.result(&line, facts(true))

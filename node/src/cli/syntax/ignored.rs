@@ -58,7 +58,7 @@ fn is_destructive(request: &Request) -> bool {
         | Request::Import(_)
         | Request::Restore(_)
         | Request::Recover(_)
-        | Request::Region(Region::Remove(_))
+        | Request::Region(Region::Remove(_) | Region::Failover(_) | Region::Restore(_))
         | Request::Token(Token::Revoke { .. })
         | Request::Node(Node::Leave { .. }) => true,
         Request::Node(Node::Invite(invite)) => invite.gone.is_some(),

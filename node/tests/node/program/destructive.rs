@@ -24,6 +24,8 @@ fn what_would_be_ignored_or_overwritten_is_refused() {
         "node leave 2 --yes",
         "node replace 2 --yes",
         "region remove us --accept-loss --yes",
+        "region failover us --to eu --yes",
+        "region restore us",
         "recover --accept-loss --yes",
         "upgrade finish --yes",
         "cp a dunlin://orders/a",

@@ -296,7 +296,7 @@ pub(super) fn serial_is_off(keyspace: KeyspaceId, cx: &Context<'_>) -> Outcome {
         ""
     };
     let message = format!(
-        "`{name}` was created with {option}`--serial off`, so it has no level serial, conditions, increments, appends, changes of expiry or outcome queries. These need a keyspace with `--serial global` or `--serial REGION`"
+        "`{name}` was created with {option}`--serial off`, so it has no level serial, conditions, increments, appends, changes of expiry, transactions or outcome queries. These need a keyspace with `--serial global` or `--serial REGION`"
     );
     Outcome::because(Status::InvalidLevel, message)
 }
