@@ -59,7 +59,10 @@ pub async fn verify(store: &Store, most: usize, progress: &Progress) -> Result<V
             Ok(None) => continue,
             Ok(Some(manifest)) => {
                 for skipped in manifest.skipped.iter().filter(|_| verified.runs == 0) {
-                    progress.note(format!("the newest run has skipped `{}`, so a restore also needs an earlier run, which `--last` may leave unchecked", skipped.name));
+                    progress.note(format!(
+                        "the newest run has skipped `{}`, so a restore also needs an earlier run, which `--last` may leave unchecked",
+                        skipped.name
+                    ));
                 }
                 let layers = manifest.keyspaces.iter().flat_map(|saved| &saved.layers);
                 let heads = Vec::from_iter(layers.map(|layer| layer.head));

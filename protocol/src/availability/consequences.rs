@@ -157,9 +157,21 @@ fn lost_regions(topology: &Topology, reports: &Reports) -> Vec<Consequence> {
         let nodes: BTreeSet<_> = members.map(|it| it.id).collect();
         let has_run = nodes.iter().any(|it| !topology.newcomers.contains_key(it));
         (has_run && !nodes.iter().any(|it| reports.is_up(*it))).then(|| {
-let used = BTreeSet::from_iter(topology.live_keyspaces().map(|it| usize::from(it.assignment)));
-let helps = used.into_iter().any(|at| topology.outage(&topology.assignments[at], region).needs_failover());
-let failover = if helps && topology.keepers.has_quorum(|it| reports.is_up(it)) { " To continue without it, see `dunlin region failover`." } else { "" };
+            let used = BTreeSet::from_iter(
+                topology
+                    .live_keyspaces()
+                    .map(|it| usize::from(it.assignment)),
+            );
+            let helps = used.into_iter().any(|at| {
+                topology
+                    .outage(&topology.assignments[at], region)
+                    .needs_failover()
+            });
+            let failover = if helps && topology.keepers.has_quorum(|it| reports.is_up(it)) {
+                " To continue without it, see `dunlin region failover`."
+            } else {
+                ""
+            };
             let text = format!(
                 "The region {region:?} is down or cut off, with {}.{failover} If it is permanently lost, see `dunlin region remove`",
                 NodeList(&nodes)

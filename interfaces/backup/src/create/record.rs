@@ -19,9 +19,11 @@ impl Backup {
         };
         let system = self.client.in_keyspace("system");
         match system.update(Backups::KEY, change).await {
-            Err(error) if error.status() != Status::Forbidden && !saved.is_empty() => self.progress.note(format!(
-                "the run is stored, but `dunlin status` and the metrics may not show it: {error}"
-            )),
+            Err(error) if error.status() != Status::Forbidden && !saved.is_empty() => {
+                self.progress.note(format!(
+                    "the run is stored, but `dunlin status` and the metrics may not show it: {error}"
+                ))
+            }
             _ => {}
         }
     }

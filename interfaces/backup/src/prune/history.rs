@@ -171,7 +171,10 @@ impl History {
                 && let Some((_, (name, _))) = contents.saved.iter().find(is_last)
             {
                 let file = run.path();
-                kept.insert(*run, format!("the last good run of `{name}`, which --keyspace has named. If you no longer need it, delete {file}"));
+                kept.insert(
+                    *run,
+                    format!("the last good run of `{name}`, which --keyspace has named. If you no longer need it, delete {file}"),
+                );
             }
             if kept.contains_key(run) {
                 ids.extend(contents.saved.keys().copied());

@@ -131,7 +131,9 @@ pub async fn prune(
             0 => String::new(),
             more => format!(" and of {more} more"),
         };
-        progress.note(format!("keeps the files of the unfinished backup or restore {first}{others}: it can resume until its lease is a day old"));
+        progress.note(format!(
+            "keeps the files of the unfinished backup or restore {first}{others}: it can resume until its lease is a day old"
+        ));
     }
     for (name, claim) in claims {
         needed.owners.extend(claim.owners.iter().chain([&name.0]));

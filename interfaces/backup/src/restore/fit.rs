@@ -75,7 +75,10 @@ pub(super) fn fit(
     let mut levels = saved.levels;
     if version < Version::DEFAULT_LEVELS && !levels.is_empty() {
         levels = DefaultLevels::default();
-        changed.push(format!("--read-level is {} and --write-level is {} instead of region-aware levels, which need `dunlin upgrade finish`", saved.read_level, saved.write_level));
+        changed.push(format!(
+            "--read-level is {} and --write-level is {} instead of region-aware levels, which need `dunlin upgrade finish`",
+            saved.read_level, saved.write_level
+        ));
     }
     let mut level = |option: &str, level: Level| {
         if level.need(replicas.into()) <= replicas.into() {

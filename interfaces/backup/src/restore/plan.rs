@@ -68,7 +68,10 @@ impl Restore {
         let mut taken = Vec::new();
         for source in sources {
             if source.precedes_hold {
-                restore.progress.note(format!("run {} is not held, so it may have half of a transaction: choose a held run from `dunlin backup list` with `--at`", source.run.id));
+                restore.progress.note(format!(
+                    "run {} is not held, so it may have half of a transaction: choose a held run from `dunlin backup list` with `--at`",
+                    source.run.id
+                ));
             }
             match Box::pin(restore.plan_keyspace(source, &journal, &topology)).await? {
                 Ok(planned) => restore.keyspaces.push(planned),
@@ -88,9 +91,9 @@ impl Restore {
         let ended = restore.keyspaces.iter().map(|it| it.ended).max();
         if let Some(ended) = ended.filter(|ended| is_foreign && *ended > now) {
             restore.progress.note(format!(
-"the cluster's clock is behind the backup: until {}, versions and fencing tokens are lower than in the old cluster. Correct the clocks before anybody takes a lock",
-utc(ended)
-));
+                "the cluster's clock is behind the backup: until {}, versions and fencing tokens are lower than in the old cluster. Correct the clocks before anybody takes a lock",
+                utc(ended)
+            ));
         }
         Ok(restore)
     }
@@ -186,10 +189,16 @@ utc(ended)
             is_partial: start != Start::Done,
         };
         if is_in_place && !is_free && start == Start::Resumed {
-            self.progress.note(format!("keys of `{name}` that were deleted since this restore began stay deleted. To restore them too, empty `{name}` first"));
+            self.progress.note(format!(
+                "keys of `{name}` that were deleted since this restore began stay deleted. To restore them too, empty `{name}` first"
+            ));
         }
         if let Some(later) = source.skipped_by {
-            self.progress.note(format!("`{name}` comes from its last good run {}, because run {later} has skipped it. It may lack all writes since {}", source.run.id, utc(source.began)));
+            self.progress.note(format!(
+                "`{name}` comes from its last good run {}, because run {later} has skipped it. It may lack all writes since {}",
+                source.run.id,
+                utc(source.began)
+            ));
         }
         let mut leftover = None;
         if let Some((left, earlier)) = left.zip(earlier)
@@ -308,9 +317,8 @@ utc(ended)
             return Tokens::from_bytes(&record)
                 .map_err(|_| Error::damaged(run.path(), "has tokens that cannot be read"));
         }
-        self.progress.note(
-            "no token is restored, because no run has any. Saving them needs a cluster admin's certificate".to_owned(),
-        );
+        self.progress
+            .note("no token is restored, because no run has any. Saving them needs a cluster admin's certificate".to_owned());
         Ok(Tokens::default())
     }
 

@@ -295,7 +295,10 @@ impl Table {
             }
             if cell.starts_with(MARK) && matches!(self.mapping, Mapping::Own) {
                 notes.add(Oddity::Mark, line, || {
-                    format!("{} keeps its apostrophe, because the table lacks the columns `key_hex` and `value_hex` of an export", shown())
+                    format!(
+                        "{} keeps its apostrophe, because the table lacks the columns `key_hex` and `value_hex` of an export",
+                        shown()
+                    )
                 });
             }
         }

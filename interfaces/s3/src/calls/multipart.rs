@@ -56,8 +56,13 @@ impl Call {
         let algorithm = self.head.algorithm()?;
         let is_composite = match self.head.header("x-amz-checksum-type") {
             None => algorithm != Some(Algorithm::Crc64Nvme),
-            Some(kind @ ("COMPOSITE" | "FULL_OBJECT")) if algorithm.is_some() => kind == "COMPOSITE",
-            Some(_) => return Err(Code::InvalidRequest.because("x-amz-checksum-type must be COMPOSITE or FULL_OBJECT, and needs x-amz-checksum-algorithm")),
+            Some(kind @ ("COMPOSITE" | "FULL_OBJECT")) if algorithm.is_some() => {
+                kind == "COMPOSITE"
+            }
+            Some(_) => {
+                return Err(Code::InvalidRequest
+                    .because("x-amz-checksum-type must be COMPOSITE or FULL_OBJECT, and needs x-amz-checksum-algorithm"));
+            }
         };
         Ok(algorithm.map(|algorithm| ChecksumPlan {
             algorithm,

@@ -79,7 +79,10 @@ impl Server {
             }
             None => None,
         };
-        let key = key.ok_or_else(|| Code::InvalidAccessKeyId.because("the access key is unknown, expired or revoked: `dunlin token create --s3` makes one"))?;
+        let key = key.ok_or_else(|| {
+            Code::InvalidAccessKeyId
+                .because("the access key is unknown, expired or revoked: `dunlin token create --s3` makes one")
+        })?;
         let chain = verify(&key.secret_key)?;
         let credential = Credential::AccessKey(tokens.clone(), key.access_key);
         Ok((caller(format!("token:{}", key.name), credential)?, chain))

@@ -61,12 +61,16 @@ impl<'a> Signature<'a> {
         }
         let signature = match (header, is_presigned) {
             (None, false) => return Ok(None),
-            (Some(_), true) => Err(Code::InvalidArgument.because("sign either a header or the query")),
+            (Some(_), true) => {
+                Err(Code::InvalidArgument.because("sign either a header or the query"))
+            }
             (Some(header), false) => Self::of_header(head, header).ok_or_else(|| {
-                Code::AuthorizationHeaderMalformed.because("Authorization needs Credential=KEY/DAY/REGION/s3/aws4_request, SignedHeaders and Signature, and an x-amz-date of that day")
+                Code::AuthorizationHeaderMalformed
+                    .because("Authorization needs Credential=KEY/DAY/REGION/s3/aws4_request, SignedHeaders and Signature, and an x-amz-date of that day")
             }),
             (None, true) => Self::of_query(head).ok_or_else(|| {
-                Code::AuthorizationQueryParametersError.because("a presigned URL needs a valid X-Amz-Algorithm, -Credential, -Date, -SignedHeaders and -Signature, and an X-Amz-Expires of at most 604800 seconds")
+                Code::AuthorizationQueryParametersError
+                    .because("a presigned URL needs a valid X-Amz-Algorithm, -Credential, -Date, -SignedHeaders and -Signature, and an X-Amz-Expires of at most 604800 seconds")
             }),
         }?;
         signature.check_coverage(head)?;
@@ -149,11 +153,18 @@ impl<'a> Signature<'a> {
     pub(crate) fn check_time(&self, now: Millis) -> Result<()> {
         let (ahead, behind) = (self.time.since(now), now.since(self.time));
         match self.expiry {
-            Some(expiry) if behind >= expiry => Err(Code::AccessDenied.because("the presigned URL has expired")),
-            Some(_) if ahead > MAX_SKEW => Err(Code::AccessDenied.because("the presigned URL is not valid yet")),
-            None if ahead.max(behind) > MAX_SKEW => Err(Code::RequestTimeTooSkewed.because(format!(
-                "the request's time is over 15 minutes from the cluster's, {}: correct the clock", dates::iso(now)
-            ))),
+            Some(expiry) if behind >= expiry => {
+                Err(Code::AccessDenied.because("the presigned URL has expired"))
+            }
+            Some(_) if ahead > MAX_SKEW => {
+                Err(Code::AccessDenied.because("the presigned URL is not valid yet"))
+            }
+            None if ahead.max(behind) > MAX_SKEW => {
+                Err(Code::RequestTimeTooSkewed.because(format!(
+                    "the request's time is over 15 minutes from the cluster's, {}: correct the clock",
+                    dates::iso(now)
+                )))
+            }
             _ => Ok(()),
         }
     }

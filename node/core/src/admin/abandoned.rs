@@ -223,7 +223,16 @@ impl LostWrites<'_> {
             self.client
                 .get(key.to_bytes())
                 .consistency(quorum)
-                .version() }) .await.map_err(|it| AdminError::QuorumAtRisk(format!("the export compares `{}` with a quorum of the other regions, which answers {}: start the nodes that are down there", self.keyspace.name, it.status())))?;
+                .version()
+        })
+        .await
+        .map_err(|it| {
+            AdminError::QuorumAtRisk(format!(
+                "the export compares `{}` with a quorum of the other regions, which answers {}: start the nodes that are down there",
+                self.keyspace.name,
+                it.status()
+            ))
+        })?;
         let failover = self.of.topology.suspension_of(self.keyspace.id);
         let now = self.client.cluster_time().unwrap_or_default();
         Ok(lost(

@@ -157,7 +157,10 @@ fn warnings(topology: &Topology, keyspace: &Keyspace, region: &str) -> Vec<Strin
         ("read", keyspace.read_level),
         ("write", keyspace.write_level),
     ];
-    let levels = levels.into_iter().filter(|it| it.1.need(left) > left).map(|(kind, _)| format!("Its default level needs more replicas than are left: lower it with `dunlin keyspace alter --{kind}-level`"));
+    let levels = levels
+        .into_iter()
+        .filter(|it| it.1.need(left) > left)
+        .map(|(kind, _)| format!("Its default level needs more replicas than are left: lower it with `dunlin keyspace alter --{kind}-level`"));
     let is_replaced = |node| topology.newcomers.values().any(|it| *it == Some(node));
     let leaving =
         members_of(topology, region, |it| it.is_leaving || is_replaced(it.id)).into_iter();

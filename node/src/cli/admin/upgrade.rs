@@ -95,9 +95,11 @@ async fn obstacles(common: &Common, client: &Client, status: &UpgradeStatus) -> 
     if all.is_empty() && Version(status.version) < Version::SETTINGS {
         let nodes = status.members.iter().map(|(node, _)| *node).collect();
         let files = Files::ask(client, nodes, common.timeout).await;
-        all.extend(files.conflicting_databases().map(|lists| {
-format!("redis.databases differs between nodes ({lists}): give all files one list, and restart those nodes")
-}));
+        all.extend(
+            files.conflicting_databases().map(|lists| {
+                format!("redis.databases differs between nodes ({lists}): give all files one list, and restart those nodes")
+            }),
+        );
     }
     all
 }

@@ -261,10 +261,10 @@ impl TryFrom<RawBench> for Bench {
 
 pub(crate) async fn run(common: &Common, bench: Bench, output: &mut Output) -> Result<(), Failure> {
     with_client(common, async |client| {
-if crate::cli::context::is_merging(client).await? {
-let why = "`bench` uses plain keys, which a merging keyspace refuses: choose another keyspace";
-return Err(Failure::usage(why));
-}
+        if crate::cli::context::is_merging(client).await? {
+            let why = "`bench` uses plain keys, which a merging keyspace refuses: choose another keyspace";
+            return Err(Failure::usage(why));
+        }
         measure(common, client, bench, output).await
     })
     .await

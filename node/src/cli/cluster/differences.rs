@@ -40,12 +40,18 @@ impl Files {
         let mut values = self.values(setting);
         let Some(stored) = stored else {
             return (values.len() > 1).then(|| {
-                format!("{setting} differs between nodes ({}): run `dunlin cluster set {setting} VALUE`", describe(&values))
+                format!(
+                    "{setting} differs between nodes ({}): run `dunlin cluster set {setting} VALUE`",
+                    describe(&values)
+                )
             });
         };
         values.retain(|it, _| *it != setting.default_value() && !extends(stored, it));
         (!values.is_empty()).then(|| {
-            format!("{setting} is {stored:?} in the cluster, which overrides {}: remove it from those files", describe(&values))
+            format!(
+                "{setting} is {stored:?} in the cluster, which overrides {}: remove it from those files",
+                describe(&values)
+            )
         })
     }
 

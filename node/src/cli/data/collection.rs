@@ -265,17 +265,24 @@ pub(crate) async fn run(
             }
             _ => (client.clone().requiring_merging(), task.action),
         };
-        let common = &Common { client: Some(client), ..common.clone() };
+        let common = &Common {
+            client: Some(client),
+            ..common.clone()
+        };
         match action {
             Action::Put(task) => Box::pin(put(common, task, output)).await,
             Action::Get(task) => {
                 let key = task.key.clone();
-                Box::pin(get(common, task, output)).await.map_err(|it| match it.status {
-                    Status::NotFound => absent(&key, "field"),
-                    _ => it,
-                })
+                Box::pin(get(common, task, output))
+                    .await
+                    .map_err(|it| match it.status {
+                        Status::NotFound => absent(&key, "field"),
+                        _ => it,
+                    })
             }
-            Action::Contains(task) => with_client(common, async |it| contains(it, task, output).await).await,
+            Action::Contains(task) => {
+                with_client(common, async |it| contains(it, task, output).await).await
+            }
             Action::Items(task) => Box::pin(scan::run(common, task, output)).await,
             Action::Delete(task) => Box::pin(delete::run(common, task, output)).await,
         }

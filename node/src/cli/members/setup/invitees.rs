@@ -295,10 +295,14 @@ pub(super) fn region(flag: &str, name: &str) -> Result<String, Failure> {
 pub(super) fn missing(topology: &Topology, mut all: Vec<Invitee>) -> Vec<Invitee> {
     all.retain(|Invitee { address, .. }| {
         let member = topology.members.iter().find(|it| it.address == *address);
-        let Some(id) = member.map(|it| it.id) else { return true };
+        let Some(id) = member.map(|it| it.id) else {
+            return true;
+        };
         say(&format!("note: {address} is node {id} already"));
         if topology.newcomers.contains_key(&id) {
-            say(&format!("It has not run yet. Repeat its join command, or run `dunlin node leave {id}` and invite it again"));
+            say(&format!(
+                "It has not run yet. Repeat its join command, or run `dunlin node leave {id}` and invite it again"
+            ));
         }
         false
     });

@@ -61,11 +61,14 @@ impl Unpinned {
                 keyspace: keyspace.id,
                 settings: Vec::new(),
             };
-            let next = next_topology_with(topology, &change, &self.rule(*factor)).map_err(|error| {
-                let all = self.keyspaces.len();
-                Failure::usage(format!("only {count} of {all} keyspaces could be pinned: {error}"))
+            let next =
+                next_topology_with(topology, &change, &self.rule(*factor)).map_err(|error| {
+                    let all = self.keyspaces.len();
+                    Failure::usage(format!(
+                        "only {count} of {all} keyspaces could be pinned: {error}"
+                    ))
                     .advice("Nothing was changed. Pin the most important ones with `dunlin keyspace alter`, and add --spread")
-            })?;
+                })?;
             if let Some(next) = next {
                 *topology = next;
             }
