@@ -136,8 +136,8 @@ struct Proposal {
 enum Step {
     #[default]
     Idle,
-    /// Reads the present topology.
-    Reading,
+    /// Reads the present topology. The node had this epoch when it began.
+    Reading(Epoch),
     /// Waits for a computation that began in this epoch. The condition is for the proposal.
     Computing(Epoch, Condition),
     /// Waits until this node has adopted a newer topology that it read.
@@ -276,7 +276,7 @@ impl Reconfigurer {
         if !matches!(self.step, Step::Idle) || self.wanted.is_empty() {
             return;
         }
-        self.step = Step::Reading;
+        self.step = Step::Reading(cx.placement.epoch());
         let Some(op_id) = self.generate_op_id(cx) else {
             return;
         };
@@ -334,7 +334,13 @@ impl Reconfigurer {
     /// Takes the outcome of an operation on the topology.
     fn take_topology(&mut self, outcome: Outcome, cx: &mut JobContext<'_, '_>) {
         match std::mem::take(&mut self.step) {
-            Step::Reading => self.change(outcome, cx),
+            // The first topology may have been stored since the keepers answered.
+            Step::Reading(epoch)
+                if outcome.status == Status::NotFound && epoch != cx.placement.epoch() =>
+            {
+                self.next_change(cx)
+            }
+            Step::Reading(_) => self.change(outcome, cx),
             // It was decided under keepers that began after it.
             Step::Writing(proposal) | Step::Asking(proposal)
                 if outcome.status == Status::Ok
@@ -356,7 +362,10 @@ impl Reconfigurer {
             }
             // Somebody else was faster.
             Step::Writing(_)
-                if matches!(outcome.status, Status::PreconditionFailed | Status::Redraw) =>
+                if matches!(
+                    outcome.status,
+                    Status::PreconditionFailed | Status::Redraw | Status::NotApplied
+                ) =>
             {
                 self.next_change(cx)
             }
