@@ -99,3 +99,64 @@ fn impossible_changes_fail_and_lose_nothing() {
 fn the_guide_shows_the_example_that_runs() {
     assert!(include_str!("../../guide.md").contains(include_str!("examples/members.rs")));
 }
+
+#[test]
+#[ignore = "long"]
+fn concurrent_first_changes_all_succeed() {
+    let cluster = Cluster::new(5).regions(["eu-west-1", "eu-west-2", "us-west-1"]);
+    cluster
+        .faults(Faults::none())
+        .seeds(60..80)
+        .run(async |net| {
+            let client = net.client().await?;
+            let create = |at: usize| {
+                let (client, delay) = (client.clone(), net.random() % 200);
+                async move {
+                    tokio::time::sleep(Duration::from_millis(delay)).await;
+                    let (name, settings) = (format!("space-{at}"), Vec::new());
+                    let (node, change) = (
+                        NodeId(at as u64 + 1),
+                        Change::CreateKeyspace { name, settings },
+                    );
+                    client
+                        .change_members_by(node, change, Duration::from_secs(30))
+                        .await
+                }
+            };
+            for created in net.spawn_each(5, create).results().await {
+                created?;
+            }
+            Ok(())
+        });
+}
+
+#[test]
+#[ignore = "long"]
+fn a_majority_of_newcomers_keeps_the_time_of_the_cluster() {
+    const SECOND: Duration = Duration::from_secs(1);
+    let cluster = Cluster::new(1).spares(3).faults(Faults::none()).seeds(0..8);
+    cluster.run(async |net| {
+        net.crash(1);
+        net.inject(dunlin_sim::Fault::clock(1, 3_600_000).lasting(5 * SECOND));
+        net.sleep(SECOND).await;
+        net.restart(1);
+        net.sleep(6 * SECOND).await;
+        let client = net.client().await?;
+        client.accept_clock(NodeId(1), SECOND).await?;
+        client.put("k", 1).await?;
+        tokio::try_join!(net.add_node(), net.add_node(), net.add_node())?;
+        net.sleep(60 * SECOND).await;
+        let topology = client.refresh_topology().await?;
+        assert!(topology.newcomers.is_empty() && topology.members.len() == 4);
+        client.increment("k", 1).await?;
+        assert_eq!(
+            client
+                .get("k")
+                .consistency(dunlin_client::Level::All)
+                .number()
+                .await?,
+            Some(2)
+        );
+        Ok(())
+    });
+}

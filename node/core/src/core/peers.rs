@@ -29,6 +29,8 @@ pub(crate) struct Peers {
     pub(crate) avoidance: Avoidance,
     /// When a peer's clock last showed that this machine may have been paused.
     pub(crate) overtaken_at: Option<Tick>,
+    /// The connected nodes whose clocks agreed with this node's when they were last asked.
+    pub(crate) agreeing_clocks: BTreeSet<NodeId>,
     connected: BTreeMap<NodeId, BootNumber>,
     /// Nodes that the failure detector says are down. That may be a rumour.
     down: BTreeSet<NodeId>,
@@ -63,6 +65,7 @@ impl Peers {
             me,
             avoidance: Avoidance::new(me),
             overtaken_at: None,
+            agreeing_clocks: BTreeSet::new(),
             connected: BTreeMap::new(),
             down: BTreeSet::new(),
             replied: BTreeMap::new(),
@@ -88,6 +91,7 @@ impl Peers {
 
     pub(crate) fn disconnect(&mut self, node: NodeId) {
         self.connected.remove(&node);
+        self.agreeing_clocks.remove(&node);
         self.replied.remove(&node);
         self.latencies.remove(&node);
         self.notices.remove(&node);

@@ -345,6 +345,11 @@ impl Gossip {
         peers.observe(from, round_trip);
         peers.avoidance.note_distance(from, round_trip);
         self.timekeeper.sample(from, reply.now, sent_at);
+        if self.timekeeper.agrees_with(reply.now) {
+            peers.agreeing_clocks.insert(from);
+        } else {
+            peers.agreeing_clocks.remove(&from);
+        }
         if let PeerReplyBody::Topology { topology, sizes } = &reply.body {
             peers.set_sizes(from, sizes.clone(), self.placement().topology());
             self.learn(from, reply.epoch, topology);

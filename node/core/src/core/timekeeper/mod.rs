@@ -334,6 +334,11 @@ impl Timekeeper {
         }
     }
 
+    /// Returns whether the time in a peer's reply agrees with this node's clock.
+    pub(crate) fn agrees_with(&self, theirs: Millis) -> bool {
+        difference(theirs, self.reading()).abs() <= self.tolerance
+    }
+
     /// Checks the time in any other reply. It may be the first sign that this machine was paused.
     /// Returns `true` if so.
     pub(crate) fn check_reply(&mut self, peer: NodeId, theirs: Millis) -> bool {

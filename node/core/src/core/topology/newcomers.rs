@@ -25,9 +25,10 @@ impl Reconfigurer {
             return;
         };
         let newcomers = &topology.newcomers;
-        let running = newcomers
-            .keys()
-            .filter(|node| cx.peers.takes_writes(**node));
+        // Their clocks count once they have settled, and could then outvote the cluster's time.
+        let running = newcomers.keys().filter(|node| {
+            cx.peers.takes_writes(**node) && cx.peers.agreeing_clocks.contains(node)
+        });
         let running: Vec<NodeId> = running.copied().collect();
         if running.is_empty() {
             self.newcomer_since = None;

@@ -301,7 +301,7 @@ pub(super) fn missing(topology: &Topology, mut all: Vec<Invitee>) -> Vec<Invitee
         say(&format!("note: {address} is node {id} already"));
         if topology.newcomers.contains_key(&id) {
             say(&format!(
-                "It has not run yet. Repeat its join command, or run `dunlin node leave {id}` and invite it again"
+                "It has not run yet, or its clock is wrong. Repeat its join command, or run `dunlin node leave {id}` and invite it again"
             ));
         }
         false
