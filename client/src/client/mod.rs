@@ -58,7 +58,7 @@ pub struct Client {
     pub(crate) pin: Option<Arc<KeyspacePin>>,
     pub(crate) history: Arc<Mutex<History>>,
     pub(crate) is_background: bool,
-    /// Whether its requests need a merging keyspace, or a plain one. `None` takes both.
+    /// Whether its requests need a merging keyspace, or a plain one. `None` accepts either.
     pub(crate) needs_merging: Option<bool>,
 }
 

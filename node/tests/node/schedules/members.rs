@@ -156,7 +156,7 @@ fn change_waits_for_a_new_node_that_goes_down() {
     net.lose(1);
     let new = net.join(0, Some(1));
     net.pass(1);
-    // It has told its time, but hears nothing of its share, and so copies nothing.
+    // It has reported its time, but hears nothing of its share, and so copies nothing.
     net.hold(move |message| [1, new].contains(&message.from) || [1, new].contains(&message.to));
     net.await_share(new, 0);
     let is_down = move |node| node == 1 || node == new;

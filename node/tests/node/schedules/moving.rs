@@ -217,7 +217,7 @@ fn damage_in_a_new_replica_does_not_stop_the_change() {
     let written = net.operate(0, put("k", "1", Level::Quorum));
     assert_eq!(written.status, Status::Ok);
     let new = net.join(0, Some(2));
-    // It tells its time, but copies nothing yet.
+    // It reports its time, but copies nothing yet.
     let is_time = |body: &PeerReplyBody| matches!(body, PeerReplyBody::Topology { .. });
     net.hold(move |m| m.from == new && !matches!(&m.body, Body::Reply(_, it) if is_time(&it.body)));
     net.await_share(new, 0);
