@@ -82,7 +82,8 @@ impl Server {
             Some(id) => Ok(id),
             None => bucket.client.resolve_keyspace().await,
         };
-        let Some(id) = found.ok().filter(|it| *it != KeyspaceId::SYSTEM) else {
+        let is_bucket = |id: &KeyspaceId| *id != KeyspaceId::SYSTEM && !client.is_merging(*id);
+        let Some(id) = found.ok().filter(is_bucket) else {
             return Ok(Arc::default());
         };
         let cell = {

@@ -393,6 +393,10 @@ async fn a_merging_keyspace_is_no_bucket() -> dunlin_sim::Result {
     ] {
         s3.expect(head, "", "is a merging keyspace");
     }
+    for name in ["shop", "missing"] {
+        let head = format!("OPTIONS /{name}/k|origin:http://a|access-control-request-method:GET");
+        s3.expect(&head, "", "403 Forbidden");
+    }
     assert!(!s3.expect("GET /", "", "<Name>former<").contains("shop"));
     admin.rename_keyspace("shop", "maps").await?;
     admin.rename_keyspace("former", "shop").await?;
