@@ -140,7 +140,8 @@ export function findings(member, cluster, recent) {
   /** @type {(tone: Tone, word: string, text: string) => void} */
   const add = (tone, word, text) => all.push({ tone, word, text });
   if (member.joining) {
-    add("info", "joining", `Node ${node} has joined, and gets its share of the data once it runs.`);
+    const when = "once it runs with its clock in sync";
+    add("info", "joining", `Node ${node} has joined, and gets its share of the data ${when}.`);
   } else if (!member.alive) {
     const times = cluster.nodes.map((it) => it.activity?.down_millis[node] ?? 0);
     const since = Math.max(...times) ? ` for ${millis(Math.max(...times))}` : "";

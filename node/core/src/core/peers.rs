@@ -29,7 +29,7 @@ pub(crate) struct Peers {
     pub(crate) avoidance: Avoidance,
     /// When a peer's clock last showed that this machine may have been paused.
     pub(crate) overtaken_at: Option<Tick>,
-    /// The connected nodes whose clocks agreed with this node's when they were last asked.
+    /// The connected nodes whose clocks agreed with the cluster's time when they were last asked.
     pub(crate) agreeing_clocks: BTreeSet<NodeId>,
     connected: BTreeMap<NodeId, BootNumber>,
     /// Nodes that the failure detector says are down. That may be a rumour.

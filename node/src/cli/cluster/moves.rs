@@ -12,8 +12,9 @@ pub(super) fn print(moves: &Moves, output: &mut Output) -> Result<(), Failure> {
         output.line(format!("node {node} leaves, and still holds {held}"))?;
     }
     for node in &moves.newcomers {
-        let line = format!("node {node} has joined, and gets its share of the data once it runs");
-        output.line(line)?;
+        output.line(format!(
+            "node {node} has joined, and gets its share of the data once it runs with its clock in sync"
+        ))?;
     }
     for (node, left) in &moves.copying {
         let left = counted(*left, "partition");

@@ -139,6 +139,7 @@ async fn watch(
                 let (node, reason) = (own.node, &own.reason);
                 if own.health == Health::Suspect
                     || statuses.is_alive(node) && !statuses.takes_writes(node)
+                    || look > 0 && moves.newcomers.contains(&node) && own.health != Health::Ready
                 {
                     let about = reason.replace(|c: char| c.is_ascii_digit(), "");
                     let state = own.health.word();

@@ -345,3 +345,24 @@ fn node_that_decides_its_own_removal_stays_until_a_member_knows() {
     assert_eq!(net.nodes[0].placement().topology().members.len(), 1);
     assert!(net.nodes[0].is_ready());
 }
+
+#[test]
+fn a_new_node_gets_its_share_as_soon_as_its_clock_agrees_with_the_median() {
+    let mut net = Net::new(12);
+    let keeper = net.nodes[0].placement().topology().keepers.nodes().next();
+    let keeper = keeper.expect("a keeper").0 as usize - 1;
+    net.skew[keeper] = 4_000;
+    net.pass_seconds(3);
+    for _ in 0..2 {
+        let new = net.nodes.len();
+        // The harness appends the new node's skew, so this one takes its place.
+        net.skew.insert(new, 8_000);
+        net.join(keeper, None);
+        let waits = |net: &Net| net.nodes[keeper].placement().topology().newcomers.len();
+        net.pass_seconds(3);
+        assert_eq!(waits(&net), 1, "it agrees only with the keeper's own clock");
+        net.skew[new] = 4_000;
+        (0..25).for_each(|_| net.pass(100));
+        assert_eq!(waits(&net), 0);
+    }
+}

@@ -285,8 +285,20 @@ impl Gossip {
                 let peer = self.polls.next_peer(&others);
                 self.ask(peer, now, out);
             }
+            self.ask_newcomers(now, peers, out);
         }
         self.flush(now, peers, out);
+    }
+
+    /// Keepers need a new member's time before they assign partitions to it.
+    fn ask_newcomers(&mut self, now: Now, peers: &Peers, out: &mut dyn Outbox) {
+        let topology = self.placement().topology();
+        if topology.keepers.nodes().any(|node| node == self.me) {
+            let newcomers = topology.newcomers.keys().copied();
+            for node in Vec::from_iter(newcomers.filter(|it| peers.takes_writes(*it))) {
+                self.ask(node, now, out);
+            }
+        }
     }
 
     /// Logs why the node is not ready, if that lasts.

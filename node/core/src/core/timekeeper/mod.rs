@@ -334,9 +334,9 @@ impl Timekeeper {
         }
     }
 
-    /// Returns whether the time in a peer's reply agrees with this node's clock.
+    /// Returns whether the time in a peer's reply agrees with the cluster's.
     pub(crate) fn agrees_with(&self, theirs: Millis) -> bool {
-        difference(theirs, self.reading()).abs() <= self.tolerance
+        difference(theirs, self.corrected(self.reading())).abs() <= self.tolerance
     }
 
     /// Checks the time in any other reply. It may be the first sign that this machine was paused.
