@@ -33,6 +33,7 @@ pub struct Session {
     /// When a node last carried out an operation, and its time then. Only a node whose clock a
     /// majority has confirmed does that.
     confirmed: Option<(Tick, Millis)>,
+    confirmed_by: NodeId,
     origin: u64,
     last_id: u64,
     seen: Stamp,
@@ -63,6 +64,7 @@ impl Session {
         Self {
             clock: ClusterClock::default(),
             confirmed: None,
+            confirmed_by: NodeId(0),
             origin,
             last_id: 0,
             seen: Stamp::ZERO,
@@ -135,6 +137,13 @@ impl Session {
         };
         if is_confirmed {
             self.confirmed = self.clock.now(node, received).map(|time| (received, time));
+            self.confirmed_by = node;
+        } else if node == self.confirmed_by
+            && matches!(&reply.body, ReplyBody::Outcome(it) if it.status == Status::ClockSkew)
+            && self.cluster_time(sent) > Some(reply.now + self.times.redraw_window)
+        {
+            // A time that is ahead of the wall clocks stops while all nodes are down.
+            self.confirmed = None;
         }
         if self.seen.wall().since(reply.now) > 2 * self.times.max_clock_skew {
             self.doubt_seen(node, sent, reply);
@@ -471,5 +480,16 @@ mod tests {
         );
         let later = Tick(0) + Duration::from_secs(1);
         assert_eq!(session.cluster_time(later), Some(Millis(2_000)));
+
+        // Only the node that confirmed the time can show that it has stopped for a while.
+        let later = Tick(0) + Duration::from_secs(30);
+        for (node, status, time) in [
+            (2, Status::ClockSkew, 31_000),
+            (1, Status::NotReady, 31_000),
+            (1, Status::ClockSkew, 3_000),
+        ] {
+            session.replied(NodeId(node), later, later, &of(3_000, status));
+            assert_eq!(session.cluster_time(later), Some(Millis(time)));
+        }
     }
 }

@@ -330,7 +330,10 @@ impl User {
             self.workload.learn(&intent, &outcome);
             let is_refused =
                 status == Status::InvalidLevel && !(was_allowed && self.is_allowed(&intent));
-            let is_early = status == Status::Timeout && self.is_ahead(own_id);
+            let is_early = match resend {
+                Some((id, _)) => status == Status::ClockSkew && self.is_ahead(id.op_id()),
+                None => status == Status::Timeout && self.is_ahead(own_id),
+            };
             let op = OpRecord {
                 session: Some(self.session),
                 op_id: op_id.max(own_id),
