@@ -96,15 +96,32 @@ impl Operator {
             }
             run.damaged.extend(self.damaged_partitions());
         };
-        Box::pin(recovery::accept_loss_with(client, &damage, progress))
-            .await
-            .inspect_err(|it| self.heed(it))?;
+        let ended = tokio::select! {
+            biased;
+            ended = Box::pin(recovery::accept_loss_with(client, &damage, progress)) => ended,
+            never = self.note_new_damage(&damage), if !damage.damaged.is_empty() => never,
+        };
+        ended.inspect_err(|it| self.heed(it))?;
         if salvages {
             self.conclude(client, true);
         }
         self.last_run.replace(Some(run));
         self.journal.act(Part::Recover);
         Ok(())
+    }
+
+    /// `recover` accepts all damage of the nodes that it names, including what they find meanwhile.
+    async fn note_new_damage(&self, damage: &Damage) -> ! {
+        let mut known = self.damaged_partitions();
+        loop {
+            tokio::time::sleep(Duration::from_millis(20)).await;
+            let mut found = self.damaged_partitions();
+            found.retain(|(node, _)| damage.damaged.contains_key(&NodeId(*node as u64)));
+            if !found.is_subset(&known) {
+                known.extend(found);
+                self.note_loss(&[], &damage.undecided, true);
+            }
+        }
     }
 
     /// Checks that a run of `recover` has a cause that the last one did not have.
@@ -249,7 +266,8 @@ impl Operator {
                 has_quorum: is_old || is_harmed && (has_rot || told.is_some_and(has_quorum)),
                 fresh: vouched(told.and_then(|it| it.fresh_millis)),
                 complete: vouched(told.and_then(|it| it.complete_millis)),
-                spares_a_region: (placements.iter().flat_map(|it| it.voters()))
+                // An earlier placement may name a region that has since handed its replicas over.
+                spares_a_region: (placements.last().iter().flat_map(|it| it.voters()))
                     .any(|it| !regions.contains(&region_of(&it.node))),
                 regions,
             });
