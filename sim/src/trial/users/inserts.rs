@@ -28,9 +28,16 @@ pub(in crate::trial) fn later_keys(journal: &Journal) -> Range<Vec<u8>> {
 /// Returns how long the plan's `copy_rate` may need for the keys so far: a transfer may list each
 /// from all members. Later ones must cost nothing.
 pub(in crate::trial) fn time_to_copy(journal: &Journal) -> Duration {
-    let sources = journal.net.world().members().len().max(3) as u64;
-    let bytes = journal.inserted.get() * sources * LISTED_KEY_BYTES * 5 / 4;
-    Duration::from_secs(bytes.checked_div(journal.plan.copy_rate).unwrap_or(0))
+    let (world, rate) = (journal.net.world(), journal.plan.copy_rate);
+    if rate == 0 {
+        return Duration::ZERO;
+    }
+    // In a long run, the other clients leave thousands of keys too.
+    let engines = world.machines.iter().filter_map(|it| it.engine());
+    let stored = engines.map(|it| it.sizes().values().map(|size| size.keys).sum());
+    let keys = stored.fold(journal.inserted.get(), u64::max);
+    let sources = world.members().len().max(3) as u64;
+    Duration::from_secs(keys * sources * LISTED_KEY_BYTES * 5 / 4 / rate)
 }
 
 /// Inserts so many keys in each batch. Never returns.
