@@ -300,15 +300,36 @@ impl Core {
                     break;
                 }
             }
+            if !core.has_connection() {
+                core.search_contact_points().await;
+            }
             core.searching.store(false, Ordering::Release);
         }));
+    }
+
+    /// Looks for new members, in case all known ones were replaced.
+    async fn search_contact_points(self: &Arc<Self>) {
+        let (present, began) = (self.topology(), self.ticks.now());
+        let deadline = began + self.options.connect_timeout + ANSWER_TIMEOUT;
+        if let Some(ReplyBody::Topology(bytes)) = self.ask_contact_points(&present, deadline).await
+            && let Ok(newer) = decode_topology(&bytes)
+        {
+            self.adopt(newer);
+        } else if !self.has_connection() {
+            // Otherwise nodes that reject this client would get one handshake after another.
+            tokio::time::sleep_until(self.ticks.instant(began + ANSWER_TIMEOUT)).await;
+        }
+    }
+
+    fn has_connection(&self) -> bool {
+        let is_connected = |it: &Member| self.pool.live(it.id).is_some();
+        self.topology().members.iter().any(is_connected)
     }
 
     /// Refreshes the topology in the background if no known member is reachable. They may all have
     /// been replaced, and the refresh falls back to the contact points.
     pub(crate) fn suspect_replacement(self: &Arc<Self>, error: &Error) {
-        let is_connected = |it: &Member| self.pool.live(it.id).is_some();
-        if error.status() == Status::Connect && !self.topology().members.iter().any(is_connected) {
+        if error.status() == Status::Connect && !self.has_connection() {
             self.refresh_in_background();
         }
     }

@@ -257,12 +257,14 @@ fn an_idle_client_finds_a_cluster_whose_members_were_all_replaced() {
     cluster.run(async |net| {
         let spare = net.world().addresses[1].to_string();
         let mut clients = Vec::new();
-        for _ in 0..5 {
+        for _ in 0..6 {
             let add = |it: &mut dunlin_client::Options| it.contact_points.push(spare.clone());
             clients.push(net.client_with(add).await?);
         }
         net.exchange_node(1).await;
         net.sleep(10 * SECOND).await;
+        // An operation on a key succeeds in its first call.
+        clients.pop().expect("a client").put("first", 1).await?;
         let mut stuck = Vec::from_iter(0..clients.len());
         for _ in 0..4 {
             for (number, it) in clients.iter().enumerate() {
