@@ -112,3 +112,32 @@ fn a_watch_reports_progress_once_a_pause_is_noticed() {
         Ok(())
     });
 }
+
+/// An acknowledgement that waits out a pause inflates the round trip, and with it QUIC's timers.
+#[test]
+#[ignore = "long"]
+fn a_node_reconnects_to_a_peer_that_restarted_during_its_pause() {
+    Cluster::new(3).steady().seeds(0..5).run(async |net| {
+        net.client().await?;
+        net.inject(Fault::slow_network(SECOND / 5).lasting(3 * SECOND));
+        net.sleep(SECOND + Duration::from_millis(net.random() % 1_000))
+            .await;
+        net.pause(2);
+        net.sleep(SECOND).await;
+        net.inject(Fault::partition([1]).lasting(330 * SECOND));
+        net.crash(1);
+        net.sleep(SECOND).await;
+        net.restart(1);
+        net.sleep(299 * SECOND).await;
+        net.resume(2);
+        // With a full congestion window, node 2 sends nothing that would cause a stateless reset.
+        let client = net.client().await?;
+        for key in 0..100 {
+            let _ = client.put(format!("k{key}"), vec![0; 8_000]).await;
+        }
+        net.sleep(40 * SECOND).await;
+        net.crash(3);
+        client.put("after", 1).await?;
+        Ok(())
+    });
+}

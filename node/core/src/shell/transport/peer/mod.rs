@@ -49,6 +49,8 @@ const MAX_WAITING_BYTES: usize = 64 << 20;
 
 /// Shortest time in which a peer has to acknowledge a packet.
 const MIN_ACK_TIMEOUT: Duration = Duration::from_millis(100);
+/// The longest. After a pause of this process, the measured round trip can be minutes.
+const MAX_ACK_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A connection to a peer, with the queues of its two streams.
 pub(super) struct PeerLink {
@@ -99,7 +101,7 @@ impl PeerLink {
     /// a packet. Needs two answers, because the first one may have been sent before the process
     /// ended.
     pub(super) async fn answers(&self) -> bool {
-        let ack_timeout = (3 * self.connection.rtt()).max(MIN_ACK_TIMEOUT);
+        let ack_timeout = (3 * self.connection.rtt()).clamp(MIN_ACK_TIMEOUT, MAX_ACK_TIMEOUT);
         for _ in 0..2 {
             let heard = self.connection.stats().udp_rx.datagrams;
             if self.connection.send_datagram(Bytes::new()).is_err() {
