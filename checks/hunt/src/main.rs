@@ -24,6 +24,10 @@ use serde_json::json;
 
 use self::summary::Summary;
 
+// Simulated nodes allocate like real ones, for which it is faster than glibc's allocator.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
 /// Simulate whole clusters under faults, and check their promises
 ///
 /// Each seed combines some users, operators and faults. The same seed gives the same run.
