@@ -45,16 +45,15 @@ impl Survival {
         let all = self.regions.iter();
         all.map(|(name, it)| (name.clone(), it.word())).collect()
     }
-}
 
-/// Continues after "survives".
-impl fmt::Display for Survival {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self.nodes {
-            0 => write!(f, "no node failure")?,
-            1 => write!(f, "any node")?,
-            nodes => write!(f, "any {nodes} nodes")?,
-        }
+    /// Describes the failures of nodes, and then of each group of regions. Every phrase continues
+    /// after "survives".
+    pub fn phrases(&self) -> Vec<String> {
+        let mut phrases = vec![match self.nodes {
+            0 => "no node failure".to_owned(),
+            1 => "any node".to_owned(),
+            nodes => format!("any {nodes} nodes"),
+        }];
         let mut groups = BTreeMap::<_, Vec<_>>::new();
         for (name, outage) in self.regions.iter().filter(|_| self.regions.len() > 1) {
             groups.entry(outage).or_default().push(format!("{name:?}"));
@@ -64,16 +63,22 @@ impl fmt::Display for Survival {
                 1 => "any region".to_owned(),
                 _ => format!("region {}", names.join(" or ")),
             };
-            match outage {
-                RegionOutage::Available => write!(f, "; {names}"),
-                RegionOutage::LocalLevels => write!(f, "; {names} at local levels"),
-                RegionOutage::Failover => write!(f, "; {names} after a failover"),
+            phrases.push(match outage {
+                RegionOutage::Available => names,
+                RegionOutage::LocalLevels => format!("{names} at local levels"),
+                RegionOutage::Failover => format!("{names} after a failover"),
                 RegionOutage::LossyFailover => {
-                    write!(f, "; {names} after a failover that loses recent writes")
+                    format!("{names} after a failover that loses recent writes")
                 }
-                RegionOutage::Unavailable => write!(f, "; not {names}"),
-            }?;
+                RegionOutage::Unavailable => format!("not {names}"),
+            });
         }
-        Ok(())
+        phrases
+    }
+}
+
+impl fmt::Display for Survival {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.phrases().join("; "))
     }
 }

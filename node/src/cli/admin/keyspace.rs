@@ -452,7 +452,8 @@ fn show(
         counted(moving as u64, "partition")
     );
     let moving = (moving > 0).then_some((&"REBALANCING", left));
-    let survives = (&"SURVIVES", status.survives.to_string());
+    let next_line = format!("\n{:14}", "");
+    let survives = (&"SURVIVES", status.survives.phrases().join(&next_line));
     let failover = status
         .replication
         .failover
