@@ -3,7 +3,8 @@
 use clap::builder::{PossibleValuesParser, TypedValueParser};
 use dunlin_client::{Client, ClusterSetting, SettingChange};
 use dunlin_node::admin::issuer;
-use dunlin_protocol::{NodeList, Status};
+use dunlin_protocol::availability::{Access, Coverage, Reports};
+use dunlin_protocol::{Consistency, KeyspaceId, NodeList, Status};
 use serde_json::json;
 
 use super::{Files, fetch_status, or_dash};
@@ -128,7 +129,48 @@ async fn set(common: &Common, client: &Client, change: &SettingChange) -> Result
     {
         say("warning: the nodes get these names only after `dunlin certificate delegate`");
     }
+    if let (ClusterSetting::RedisConsistency | ClusterSetting::S3Consistency, Ok(level)) =
+        (change.setting, entries.parse())
+    {
+        warn_of_unserved(client, change.setting, level);
+    }
     Ok(())
+}
+
+/// Warns of each keyspace behind a front end that cannot serve its level, even with all nodes up.
+fn warn_of_unserved(client: &Client, setting: ClusterSetting, level: Consistency) {
+    let (topology, reports) = (client.topology(), Reports::default());
+    let databases = client
+        .cluster_settings()
+        .list(ClusterSetting::RedisDatabases);
+    let is_behind = |name: &str| match setting {
+        ClusterSetting::RedisConsistency if databases.is_empty() => name == "default",
+        ClusterSetting::RedisConsistency => databases.iter().any(|it| it == name),
+        _ => true,
+    };
+    let mut regions = topology.regions();
+    regions.retain(|region| {
+        let mut members = topology.members.iter();
+        members.any(|it| it.region == *region && it.weight > 0)
+    });
+    for keyspace in topology.live_keyspaces() {
+        let (id, name) = (keyspace.id, &keyspace.name);
+        if id == KeyspaceId::SYSTEM || client.is_merging(id) || !is_behind(name) {
+            continue;
+        }
+        let coverage = Coverage::of(&topology, keyspace, &reports);
+        let mut failing = regions.clone();
+        failing.retain(|region| !coverage.offers(level, Access::Write, region));
+        let place = match failing.len() {
+            0 => continue,
+            all if all == regions.len() => String::new(),
+            _ => format!(" in {}", failing.join(" and ")),
+        };
+        say(&format!(
+            "warning: `{name}` refuses writes at {level}{place}. Choose another level, or run `dunlin cluster unset {}`",
+            setting.name()
+        ));
+    }
 }
 
 async fn show(common: &Common, client: &Client, output: &mut Output) -> Result<(), Failure> {

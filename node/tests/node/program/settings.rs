@@ -120,7 +120,13 @@ fn settings_reach_open_connections_and_survive_a_restart() {
     set("redis.cross_key split", 0);
     assert_eq!(redis.ask("MSET x 1 y 2"), "+OK");
     home.dunlin("get y --keyspace a").expect(0);
-    set("redis.consistency three", 0);
+    assert_eq!(set("redis.consistency local-quorum", 0), "");
+    home.dunlin("keyspace create b --serial off").expect(0);
+    assert_eq!(set("redis.consistency serial", 0), "");
+    let warned = set("s3.consistency serial", 0);
+    assert!(warned.contains("`b` refuses writes at serial.") && !warned.contains("`a`"));
+    home.dunlin("cluster unset s3.consistency").expect(0);
+    assert!(set("redis.consistency three", 0).contains("`a` refuses writes at three."));
     assert!(redis.ask("GET y").starts_with('-'));
     home.dunlin("cluster unset redis.consistency").expect(0);
     assert_eq!(redis.ask("GET y"), "2");
