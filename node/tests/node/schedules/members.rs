@@ -366,3 +366,20 @@ fn a_new_node_gets_its_share_as_soon_as_its_clock_agrees_with_the_median() {
         assert_eq!(waits(&net), 0);
     }
 }
+
+#[test]
+fn a_delayed_reply_does_not_hide_that_a_new_clock_is_ahead() {
+    let mut net = Net::new(3);
+    net.skew.insert(3, 8_000);
+    net.join(0, None);
+    net.pass_seconds(3);
+    let is_time = |it: &PeerRequest| matches!(it, PeerRequest::Topology { .. });
+    net.hold(|it| it.from == 3 && matches!(it.body, Body::Reply(..)));
+    net.pass(1_000);
+    // No later reply corrects the first one.
+    net.hold(move |it| it.to == 3 && matches!(&it.body, Body::Request(_, it) if is_time(it)));
+    (0..35).for_each(|_| net.pass(100));
+    net.deliver_held(|it| it.from == 3);
+    (0..15).for_each(|_| net.pass(100));
+    assert_eq!(net.nodes[0].placement().topology().newcomers.len(), 1);
+}

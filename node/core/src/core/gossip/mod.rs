@@ -357,7 +357,7 @@ impl Gossip {
         peers.observe(from, round_trip);
         peers.avoidance.note_distance(from, round_trip);
         self.timekeeper.sample(from, reply.now, sent_at);
-        if self.timekeeper.agrees_with(reply.now) {
+        if self.timekeeper.agrees_with(reply.now, round_trip) {
             peers.agreeing_clocks.insert(from);
         } else {
             peers.agreeing_clocks.remove(&from);

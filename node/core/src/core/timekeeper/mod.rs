@@ -334,9 +334,12 @@ impl Timekeeper {
         }
     }
 
-    /// Returns whether the time in a peer's reply agrees with the cluster's.
-    pub(crate) fn agrees_with(&self, theirs: Millis) -> bool {
-        difference(theirs, self.corrected(self.reading())).abs() <= self.tolerance
+    /// Returns whether the time in a peer's reply agrees with the cluster's, at whichever moment of
+    /// the round trip the peer read it.
+    pub(crate) fn agrees_with(&self, theirs: Millis, round_trip: Duration) -> bool {
+        let now = self.corrected(self.reading());
+        let agrees = |it| difference(it, now).abs() <= self.tolerance;
+        agrees(theirs) && agrees(theirs + round_trip)
     }
 
     /// Checks the time in any other reply. It may be the first sign that this machine was paused.
