@@ -122,6 +122,11 @@ impl Coordinator {
                 let refused = Outcome::because(Status::NotReady, refused.message);
                 return self.deliver(requester, refused, cx);
             }
+            // This node may have booted with its clock ahead, and the id is then fine elsewhere.
+            Err(refused) if refused.status == Status::OpExpired && !cx.clock.is_confirmed() => {
+                let why = "the clock of the key's first replica is not confirmed";
+                return self.deliver(requester, Outcome::because(Status::NotReady, why), cx);
+            }
             Err(refused) => return self.deliver(requester, refused, cx),
         };
         let mut flight = match Self::prepare(requester, request, cx.now.tick + timeout, cx) {
