@@ -3,11 +3,19 @@
 use std::time::Duration;
 
 use dunlin_client::{Client, Refusal, WriteId};
-use dunlin_protocol::{Key, OpId};
+use dunlin_protocol::{Key, Millis, OpId, Times};
 
 use super::call::{Ended, write_ended, write_for};
 use crate::random::Random;
 use crate::trial::journal::op_record::{Intent, is_decided};
+
+/// Refreshes a time that deviates from the machine's clock, as the HTTP server does before `hello`.
+pub(super) async fn refresh_time(client: &Client, wall: Millis) {
+    let deviation = client.cluster_time().map(|it| it.0.abs_diff(wall.0));
+    if deviation.map(Duration::from_millis) > Some(Times::default().max_clock_skew / 2) {
+        let _ = tokio::time::timeout(Duration::from_secs(1), client.status()).await;
+    }
+}
 
 /// Generates a write id as docs/reference/clients.md describes.
 pub(super) fn write_id(client: &Client, random: &mut Random) -> Option<WriteId> {

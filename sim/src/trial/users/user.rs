@@ -14,6 +14,7 @@ use super::resends;
 use super::tap::Tap;
 use super::workload::{Phase, UserStep, Workload};
 use crate::faults::Fault;
+use crate::machine::clock::EPOCH;
 use crate::random::Random;
 use crate::trial::journal::op_record::{
     Asked, Intent, OpRecord, is_acknowledged, is_decided, is_told,
@@ -253,11 +254,13 @@ impl User {
     }
 
     /// Returns the id and the delay of a write that is sent twice. Chunks would make it serial.
-    fn resend(&mut self, intents: &[Intent]) -> Option<(WriteId, Duration)> {
+    async fn resend(&mut self, intents: &[Intent]) -> Option<(WriteId, Duration)> {
         let is_whole = matches!(intents, [Intent { action: Action::Write { mutation, .. }, .. }] if mutation.byte_len() <= CHUNK_LEN as usize);
         if !(is_whole && self.journal.plan.parts.has(Part::Resends) && self.random.chance(0.4)) {
             return None;
         }
+        let wall = EPOCH + self.journal.net.elapsed();
+        Box::pin(resends::refresh_time(&self.client, wall)).await;
         let mean = Duration::from_millis(self.random.weighted(&[(1, 2), (2, 100)]));
         Some((
             resends::write_id(&self.client, &mut self.random)?,
@@ -276,12 +279,12 @@ impl User {
         // A write under an id of the user is always serial, so others leave it to the library.
         let has_own_id =
             matches!(&intents[..], [it] if it.action.is_conditional()) && self.random.chance(0.2);
+        let resend = self.resend(&intents).await.filter(|_| !has_own_id);
         let own_id = if has_own_id {
             client.draw_op_id()
         } else {
             OpId::ZERO
         };
-        let resend = self.resend(&intents).filter(|_| !has_own_id);
         let before = Vec::from_iter(
             intents
                 .iter()
@@ -330,10 +333,7 @@ impl User {
             self.workload.learn(&intent, &outcome);
             let is_refused =
                 status == Status::InvalidLevel && !(was_allowed && self.is_allowed(&intent));
-            let is_early = match resend {
-                Some((id, _)) => status == Status::ClockSkew && self.is_ahead(id.op_id()),
-                None => status == Status::Timeout && self.is_ahead(own_id),
-            };
+            let is_early = status == Status::Timeout && self.is_ahead(own_id);
             let op = OpRecord {
                 session: Some(self.session),
                 op_id: op_id.max(own_id),
