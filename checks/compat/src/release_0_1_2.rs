@@ -56,6 +56,12 @@ async fn client_settings_of(
 ) -> Result<NodeSettings, Error> {
     Client::settings_of(it, node, timeout).await
 }
+fn client_confirmed_time(it: &Client) -> Option<Millis> {
+    Client::confirmed_time(it)
+}
+async fn client_confirm_time(it: &Client) -> Result<Millis, Error> {
+    Client::confirm_time(it).await
+}
 fn client_map(it: &Client, name: impl IntoBytes) -> Map {
     Client::map(it, name)
 }
@@ -170,6 +176,9 @@ fn client_update_many<'a, K: IntoBytes, T>(
 }
 fn survival_of(topology: &Topology) -> Survival {
     Survival::of(topology, &topology.assignments[0])
+}
+fn survival_phrases(it: &Survival) -> Vec<String> {
+    Survival::phrases(it)
 }
 fn survival_words(it: &Survival) -> BTreeMap<String, &'static str> {
     Survival::words(it)

@@ -258,7 +258,7 @@ impl Client {
         } else {
             scan.digest_only = false;
             let page = Page::merge(self.ask_replicas(&mut scan).await?);
-            let now = self.cluster_time();
+            let now = self.confirm_time().await.ok();
             let doubt = |(key, views)| Some((key, Doubt::of(&views, now)?));
             compared.keys = page.keys.len() as u32;
             compared.doubts = page.keys.into_iter().filter_map(doubt).collect();
@@ -301,9 +301,10 @@ impl Client {
             let is_shown = |key: &Key| page.next.as_ref().is_none_or(|next| key <= next);
             let (shown, rest): (Doubts, _) = doubts.into_iter().partition(|(key, _)| is_shown(key));
             doubts = rest;
+            let now = self.confirm_time().await.ok();
             for (key, mut doubt) in shown {
                 let views = page.keys.get(&key);
-                if views.is_some_and(|views| doubt.stays(views, self.cluster_time())) {
+                if views.is_some_and(|views| doubt.stays(views, now)) {
                     kept.insert(key, doubt);
                 }
             }

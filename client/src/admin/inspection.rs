@@ -122,7 +122,7 @@ impl Client {
         let mut answers = asked.join_all().await;
         answers.sort_by_key(|(place, ..)| *place);
         let views: Vec<_> = answers.iter().flat_map(|(.., view)| view.clone()).collect();
-        let now = self.cluster_time();
+        let now = self.confirm_time().await.ok();
         let replica = |(_, node, view): (_, _, Result<View, _>)| {
             KeyReplica::new(node, replicas, view.map(|it| Holding::of(&it, &views, now)))
         };

@@ -371,6 +371,8 @@ impl Client {
             .and_then(|it| names.topology.keyspace(it));
         match keyspace.filter(|it| it.max_requests > 0 && names.version() >= Version::OVERLOAD) {
             Some(keyspace) if count as u64 / 60 > keyspace.max_requests => {
+                // The quota may have been raised.
+                self.core.refresh_in_background();
                 let why = format!(
                     "{count} commands at once exceed a minute of the request quota: send fewer"
                 );

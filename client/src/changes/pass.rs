@@ -157,7 +157,7 @@ impl Changes {
                 .page_bytes
                 .min(self.client.step_keys().saturating_mul(ENTRY_BYTES));
             match timeout_at(deadline, poll_fn(|context| feed.poll_next(context))).await {
-                Ok(Ok(FeedEvent::Page(entries))) => {
+                Ok(Ok(FeedEvent::Page(entries, _))) => {
                     self.last_page = (entries.len(), bytes_of(&entries));
                     self.pages = split(feed, entries);
                 }

@@ -328,12 +328,11 @@ impl Watch {
     }
 
     fn take(&mut self, got: FeedEvent) {
-        let FeedEvent::Page(entries) = got else {
+        let FeedEvent::Page(entries, now) = got else {
             return self.reset();
         };
-        let now = self.client.core.cluster_time();
         for entry in entries {
-            let has_expired = entry.expires_at.is_some() && Some(entry.expires_at) <= now;
+            let has_expired = entry.expires_at.is_some() && entry.expires_at <= now;
             let is_gone = has_expired || matches!(entry.content, Some(Content::Tombstone));
             if self.told.is_new(&entry, is_gone) {
                 let (key, version) = (&entry.key, entry.version);

@@ -305,6 +305,20 @@ impl Client {
         self.core.cluster_time()
     }
 
+    /// Like [`cluster_time`](Self::cluster_time), but returns `None` instead of the time of a node
+    /// that may have booted with a wrong clock. Use it to decide that something has expired.
+    pub fn confirmed_time(&self) -> Option<dunlin_protocol::Millis> {
+        self.core.confirmed_time()
+    }
+
+    /// Returns the [confirmed time](Self::confirmed_time), and asks the nodes for it if necessary.
+    ///
+    /// # Errors
+    /// Fails with `NOT_READY` if no node with a confirmed clock answers in time.
+    pub async fn confirm_time(&self) -> Result<dunlin_protocol::Millis, Error> {
+        Box::pin(self.core.confirm_time()).await
+    }
+
     /// Returns how many attempts at operations this client and its clones have sent. The difference
     /// to the number of operations is the number of retries.
     pub fn attempts_sent(&self) -> u64 {

@@ -25,6 +25,10 @@ impl Client {
         let topology = self.topology();
         let known = topology.regions();
         if !known.contains(&region) {
+            // The region may be new, and a retry then succeeds.
+            if tokio::runtime::Handle::try_current().is_ok() {
+                self.core.refresh_in_background();
+            }
             let message = format!("no node is in the region {region:?}: use one of {known:?}");
             return Err(Error::refused(Status::InvalidArgument, message));
         }

@@ -226,6 +226,7 @@ impl Core {
             Hello::new(Some(present.cluster), None),
             self.options.connect_timeout,
         );
+        let began = self.ticks.instant(self.ticks.now());
         let first = self.dialer.dial(address, None, &hello, within).await.ok()?;
         let Some(member) = present.member(first.node) else {
             return Some(first.ask(request).ok()?.await.ok()?.body);
@@ -235,7 +236,7 @@ impl Core {
         let dialed = self.dialer.dial(address, Some(member.id), &hello, within);
         let connection = check_directory(dialed.await.ok()?, member).await.ok()?;
         let reply = connection.ask(request).ok()?.await.ok()?;
-        self.pool.add(Arc::new(connection));
+        self.pool.add(Arc::new(connection), began);
         Some(reply.body)
     }
 
@@ -279,11 +280,12 @@ impl Core {
             return;
         }
         let connected = Vec::from_iter(members.clone().filter(|it| self.pool.live(*it).is_some()));
+        let mut candidates =
+            Vec::from_iter(members.filter(|it| connected.is_empty() && !self.pool.has_failed(*it)));
+        // Successive searches cover all members.
+        candidates.sort_by_cached_key(|it| self.pool.failed_at(*it));
         let mut dials = JoinSet::new();
-        for node in members
-            .filter(|it| connected.is_empty() && !self.pool.has_failed(*it))
-            .take(MOST_DIALS)
-        {
+        for node in candidates.into_iter().take(MOST_DIALS) {
             if let Some(dial) = self.dial(&self.pool, node) {
                 dials.spawn(boxed(dial));
             }

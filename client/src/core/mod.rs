@@ -4,6 +4,7 @@ mod asking;
 mod auto_batching;
 mod avoiding;
 mod batching;
+mod confirming;
 mod distance;
 mod failover;
 mod fetching;
@@ -25,7 +26,7 @@ pub(crate) use batching::{BatchItem, BatchTerms, FirstAttempt, ItemAttempt};
 pub(crate) use failover::IfUnavailable;
 pub(crate) use names::{Names, decode_topology};
 pub(crate) use operating::{Ended, Start};
-pub(crate) use polling::{Cause, FeedRequest, Miss};
+pub(crate) use polling::{Answered, Cause, FeedRequest, Miss};
 
 use std::future::Future;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
@@ -112,7 +113,7 @@ impl Core {
     ) -> Self {
         let pool = Arc::new(Pool::new(dialer.clone(), options.connect_timeout));
         let contacted = connection.node;
-        pool.add(connection);
+        pool.add(connection, ticks.instant(ticks.now()));
         let bulk = Arc::new(Pool::new(dialer.clone(), options.connect_timeout));
         // A front end bounds its memory by tenant, and none must wait here for another.
         let bytes = (dialer.doors.is_empty()).then_some(options.max_bytes_in_flight as usize);

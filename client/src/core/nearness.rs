@@ -1,7 +1,7 @@
 //! `Nearness`: in which region a client is, and how far the others are.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{MutexGuard, PoisonError};
+use std::sync::{Arc, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use dunlin_protocol::{Consistency, Level, NodeId, Operation, PreferenceList, Status, Topology};
@@ -78,6 +78,20 @@ impl Core {
             nearness.own
         );
         Err(Error::refused(Status::InvalidLevel, message))
+    }
+
+    /// Like [`check_region`](Self::check_region), but asks for a newer topology before it fails. A
+    /// client that refuses all its requests gets no reply that announces the region's new nodes.
+    pub(crate) async fn require_region(
+        self: &Arc<Self>,
+        consistency: Consistency,
+        timeout: Duration,
+    ) -> Result<(), Error> {
+        if self.check_region(consistency).is_ok() {
+            return Ok(());
+        }
+        let _ = self.refresh(self.topology().epoch, timeout / 2).await;
+        self.check_region(consistency)
     }
 
     /// Finds the nearest region, if the contact point is far away. A nearer node connects in less

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dunlin_protocol::message::{AskFeed, ClientRequest, FeedReply, ReplyBody, Witness};
-use dunlin_protocol::{Epoch, NodeId, Status, Topology, Version};
+use dunlin_protocol::{Epoch, Millis, NodeId, Status, Topology, Version};
 use tokio::time::Instant;
 
 use super::{Core, Names, Purpose, decode_topology};
@@ -16,6 +16,15 @@ pub(crate) struct FeedRequest {
     pub(crate) witness: Option<Witness>,
     /// Whether the reader has other nodes to ask, and so uses a shorter timeout.
     pub(crate) has_others: bool,
+}
+
+/// When a node answered a request of the change feed.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Answered {
+    /// By this machine's clock. It may be too early, but never too late.
+    pub(crate) at: Instant,
+    /// By the node's clock. Only a node whose clock is confirmed serves the feed.
+    pub(crate) time: Millis,
 }
 
 /// Why a node has not answered a request of the change feed.
@@ -100,12 +109,12 @@ impl Core {
         self.topology().member(node).is_some() && !self.session().is_silent(node, self.ticks.now())
     }
 
-    /// Asks a node for changes. Returns its answer, and a time that is not after it was sent.
+    /// Asks a node for changes.
     pub(crate) async fn poll_feed(
         self: Arc<Self>,
         node: NodeId,
         request: FeedRequest,
-    ) -> Result<(FeedReply, Instant), Miss> {
+    ) -> Result<(FeedReply, Answered), Miss> {
         let wait = Duration::from_millis(request.asked.wait_millis.into());
         let near = if request.has_others {
             Self::attempt_timeout(self.timeout(), 3)
@@ -135,7 +144,7 @@ impl Core {
         node: NodeId,
         asked: AskFeed,
         witness: Option<Witness>,
-    ) -> Result<(FeedReply, Instant, Epoch), Miss> {
+    ) -> Result<(FeedReply, Answered, Epoch), Miss> {
         let gone = || Error::refused(Status::Connect, format!("node {node} is unreachable"));
         let connection = self.connect(&self.pool, node).await;
         let connection = connection.map_err(|error| match error {
@@ -166,7 +175,8 @@ impl Core {
         let error = match reply.body {
             ReplyBody::Feed(answer) => {
                 let held = Duration::from_micros(reply.held_micros.into());
-                return Ok((*answer, (sent + held).min(Instant::now()), reply.epoch));
+                let (at, time) = ((sent + held).min(Instant::now()), reply.now);
+                return Ok((*answer, Answered { at, time }, reply.epoch));
             }
             ReplyBody::Outcome(outcome) => Error::of(outcome),
             _ => {

@@ -34,6 +34,7 @@ struct Slot {
     dialing: Option<Arc<Dialing>>,
     /// How many connections there have been.
     connections: u64,
+    connected_at: Option<Instant>,
     failed: u32,
     failed_at: Option<Instant>,
     /// The error of the last dial, if that was a rejection.
@@ -90,9 +91,21 @@ impl Pool {
         }
     }
 
-    /// Makes a connection the live one of its node.
-    fn insert(&self, slots: &mut BTreeMap<NodeId, Slot>, connection: Arc<Connection>) {
+    /// Makes a connection the live one of its node, unless another dial has won the race since
+    /// `dialed_at`: replacing its connection would lose its requests. Returns the live one.
+    fn insert(
+        &self,
+        slots: &mut BTreeMap<NodeId, Slot>,
+        connection: Arc<Connection>,
+        dialed_at: Instant,
+    ) -> Arc<Connection> {
         let is_open = |slot: &Slot| slot.live.as_ref().is_some_and(|it| !it.is_closed());
+        if let Some(slot) = slots.get(&connection.node)
+            && slot.connected_at >= Some(dialed_at)
+            && let Some(winner) = slot.live.as_ref().filter(|it| !it.is_closed())
+        {
+            return winner.clone();
+        }
         let has_lost = |slot: &Slot| slot.connections > u64::from(is_open(slot));
         if slots.values().any(has_lost) {
             connection.is_unconfirmed.store(true, Ordering::Release);
@@ -101,8 +114,10 @@ impl Pool {
         // Their cause may be gone, and those nodes may not be dialled again for a long time.
         slots.values_mut().for_each(|slot| slot.rejection = None);
         let slot = slots.entry(connection.node).or_default();
-        (slot.failed, slot.live) = (0, Some(connection));
+        (slot.failed, slot.live) = (0, Some(connection.clone()));
         slot.connections += 1;
+        slot.connected_at = Some(Instant::now());
+        connection
     }
 
     /// Returns how many connections were made after one was lost.
@@ -110,9 +125,9 @@ impl Pool {
         self.reconnects.load(Ordering::Relaxed)
     }
 
-    /// Adds a connection that was made elsewhere.
-    pub(crate) fn add(&self, connection: Arc<Connection>) {
-        self.insert(&mut self.slots(), connection);
+    /// Adds a connection that was made elsewhere, by a dial that began at `dialed_at`.
+    pub(crate) fn add(&self, connection: Arc<Connection>, dialed_at: Instant) {
+        self.insert(&mut self.slots(), connection, dialed_at);
     }
 
     pub(crate) fn live(&self, node: NodeId) -> Option<Arc<Connection>> {
@@ -129,6 +144,11 @@ impl Pool {
         slot.is_some_and(|slot| {
             slot.dialing.is_some() || slot.failed_at.is_some_and(|at| at.elapsed() < REST)
         })
+    }
+
+    /// Returns when a dial to a node last failed.
+    pub(crate) fn failed_at(&self, node: NodeId) -> Option<Instant> {
+        self.slots().get(&node)?.failed_at
     }
 
     /// Returns the errors of the nodes whose last dial ended with a rejection.
@@ -201,7 +221,7 @@ impl Pool {
             .min(LONGEST_DIAL.max(self.connect_timeout));
         let (pool, address, ending) = (self.clone(), address.to_owned(), dialing.clone().ending());
         let hello = Hello::new(Some(cluster), None).with_callee(node, member.data);
-        let member = member.clone();
+        let (member, began) = (member.clone(), Instant::now());
         // The dial has its own task. So the connection is made even if the request that needed it
         // gives up.
         tokio::spawn(boxed(async move {
@@ -213,11 +233,7 @@ impl Pool {
             let slot = slots.entry(node).or_default();
             slot.dialing = None;
             let dialed = match dialed {
-                Ok(connection) => {
-                    let connection = Arc::new(connection);
-                    pool.insert(&mut slots, connection.clone());
-                    Ok(connection)
-                }
+                Ok(connection) => Ok(pool.insert(&mut slots, Arc::new(connection), began)),
                 Err(error) => {
                     slot.failed += 1;
                     slot.failed_at = Some(Instant::now());

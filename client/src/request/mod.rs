@@ -26,6 +26,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use dunlin_protocol::{Action, Content, Key, KeyspaceId, OpId, Outcome, Status};
 use dunlin_protocol::{Consistency, Millis, RequestOptions};
+use tokio::time::Instant;
 
 use crate::chunks::{Download, Origin};
 use crate::client::Client;
@@ -147,13 +148,18 @@ impl Draft {
     }
 
     /// Returns the key, unless the request has a mistake.
-    fn check(&mut self) -> Result<Key, Error> {
+    async fn check(&mut self) -> Result<Key, Error> {
         if let Some(mistake) = self.mistake.take() {
             return Err(mistake);
         }
         let key = Key::new(self.key.clone())?;
-        if let Some(consistency) = self.consistency {
-            self.client.core.check_region(consistency)?;
+        let core = &self.client.core;
+        if let Some(consistency) = self.consistency
+            && core.check_region(consistency).is_err()
+        {
+            let began = Instant::now();
+            Box::pin(core.require_region(consistency, self.timeout)).await?;
+            self.timeout = self.timeout.saturating_sub(began.elapsed());
         }
         Ok(key)
     }
@@ -172,7 +178,7 @@ impl Draft {
     }
 
     async fn send(mut self, action: Action, op_id: OpId) -> Result<Answer, Error> {
-        let key = self.check()?;
+        let key = self.check().await?;
         let call = Call {
             draft: &self,
             key: &key,

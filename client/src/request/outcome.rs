@@ -45,7 +45,7 @@ impl OutcomeQuery {
         mut self,
         keyspace: KeyspaceId,
     ) -> Result<Option<Written>, Error> {
-        let (key, op_id) = (self.draft.check()?, self.op_id);
+        let (key, op_id) = (self.draft.check().await?, self.op_id);
         let call = Call {
             draft: &self.draft,
             key: &key,

@@ -94,7 +94,7 @@ impl Write {
         is_resumed: bool,
     ) -> Result<(u64, [u8; 32]), Error> {
         self.check()?;
-        let key = self.draft.check()?;
+        let key = self.draft.check().await?;
         let core = self.draft.client.core.clone();
         let is_large = |len| len > WHOLE_LEN as u64;
         // The chunks and their manifest must be in one keyspace, and a stream cannot be sent again.

@@ -150,7 +150,7 @@ impl Call<'_> {
                 // Nodes before 0.1.2 reveal nothing.
                 Status::Forbidden => {
                     read.outcome = presumed_claim(former, attributes, *ttl_millis);
-                    if self.draft.client.cluster_time() > Some(read.outcome.expires_at) {
+                    if self.draft.client.confirm_time().await.ok() > Some(read.outcome.expires_at) {
                         continue;
                     }
                 }

@@ -94,7 +94,8 @@ impl Pages {
             };
             let options = self.client.request_options(named, keyspace, &read);
             let consistency = options.consistency;
-            core.check_region(consistency)?;
+            core.require_region(consistency, time_until(deadline))
+                .await?;
             self.request.level =
                 (!options.is_default).then(|| consistency.level().unwrap_or(Level::One));
             let nodes = match self.kind {

@@ -85,10 +85,14 @@ impl Session {
     /// Returns the cluster's time: that of a node which has carried out an operation recently, or
     /// else that of the node heard last.
     pub(crate) fn cluster_time(&self, now: Tick) -> Option<Millis> {
-        match self.confirmed {
-            Some((at, time)) if now.since(at) < CONFIRMED_FOR => Some(time + now.since(at)),
-            _ => self.clock.now(NodeId(0), now),
-        }
+        self.confirmed_time(now)
+            .or_else(|| self.clock.now(NodeId(0), now))
+    }
+
+    /// Returns the time of a node which has carried out an operation recently.
+    pub(crate) fn confirmed_time(&self, now: Tick) -> Option<Millis> {
+        let (at, time) = self.confirmed?;
+        (now.since(at) < CONFIRMED_FOR).then(|| time + now.since(at))
     }
 
     /// Returns the latest time that the cluster may have. It may have stepped forward since it was
@@ -132,7 +136,9 @@ impl Session {
             ReplyBody::Outcome(it) => it.status == Status::NotFound || !it.version.is_zero(),
             ReplyBody::Batch(_) => true,
             // An idle client learns from this that its machine was suspended.
-            ReplyBody::Status { health, .. } => matches!(health, Health::Ready | Health::Lagging),
+            ReplyBody::Status { health, .. } => {
+                !matches!(health, Health::Starting | Health::Failed)
+            }
             _ => false,
         };
         if is_confirmed {

@@ -308,3 +308,40 @@ fn a_restore_does_not_prolong_an_overload() {
         Ok(())
     });
 }
+
+/// Without access to `system`, no operation of a backup confirms its time.
+#[cfg(feature = "backups")]
+#[test]
+fn a_merge_does_not_expire_values_by_an_unconfirmed_clock() {
+    use dunlin_backup::{Backup, BackupOptions, Restore, RestoreOptions, Store};
+    use dunlin_protocol::{Right, Rights};
+
+    Cluster::new(3).steady().seeds(0..3).run(async |net| {
+        net.crash(1);
+        net.inject(Fault::clock(1, 86_400_000).lasting(3_600 * SECOND));
+        net.sleep(SECOND).await;
+        net.restart(1);
+        net.sleep(5 * SECOND).await;
+        let admin = net.client().await?;
+        admin.put("session", 1).ttl(3_600 * SECOND).await?;
+        let rights = Rights::default().with("default", Right::Admin);
+        let limited = net.client_with(|it| {
+            it.credentials = net.world().credentials_with(&rights);
+            it.contact_points.truncate(1);
+        });
+        let store = Store::new(std::sync::Arc::new(object_store::memory::InMemory::new()));
+        let mut options = BackupOptions::default();
+        (options.merged_layers, options.period) = (2, SECOND);
+        let mut backup = Backup::new(&limited.await?, &store, options);
+        for value in 0..6 {
+            admin.put("other", value).await?;
+            Box::pin(backup.next()).await?;
+        }
+        let mut options = RestoreOptions::default();
+        (options.keyspaces, options.new_name) = (vec!["default".into()], Some("copy".into()));
+        let plan = Box::pin(Restore::plan(&admin, &store, options)).await?;
+        assert_eq!(Box::pin(plan.run()).await?.keys, 2);
+        assert!(admin.in_keyspace("copy").get("session").await?.is_some());
+        Ok(())
+    });
+}

@@ -22,6 +22,23 @@ impl World {
         Site::Client(self.clients.get() + 1)
     }
 
+    /// Returns the credentials of a client that is no cluster admin.
+    #[cfg(all(test, feature = "backups"))]
+    pub(crate) fn credentials_with(
+        &self,
+        rights: &dunlin_protocol::Rights,
+    ) -> dunlin_client::Credentials {
+        let issuer = self.certificates.delegate().expect("its key is fixed");
+        let own = issuer
+            .issue_limited_client("tenant", rights)
+            .expect("it has rights");
+        dunlin_client::Credentials {
+            cert_pem: own.cert_pem,
+            key_pem: own.key_pem,
+            ..self.credentials.clone()
+        }
+    }
+
     /// Connects another client. `adjust` may change its options.
     pub(crate) async fn connect(
         &self,

@@ -1,4 +1,4 @@
-//! Short reads, paused VMs and empty volumes.
+//! Short reads, paused VMs, empty volumes, and reconnecting after them.
 
 use std::time::Duration;
 
@@ -138,6 +138,50 @@ fn a_node_reconnects_to_a_peer_that_restarted_during_its_pause() {
         net.sleep(40 * SECOND).await;
         net.crash(3);
         client.put("after", 1).await?;
+        Ok(())
+    });
+}
+
+/// The client dials the node both as a member and as a contact point.
+#[test]
+#[ignore = "long"]
+fn a_second_dial_does_not_close_the_connection_that_waiting_writes_use() {
+    Cluster::new(1).steady().seeds(0..20).run(async |net| {
+        let client = net.client_with(|it| it.timeout = 30 * SECOND).await?;
+        net.inject(Fault::slow_network(SECOND / 20).lasting(60 * SECOND));
+        let downtime = 4 * SECOND + Duration::from_millis(net.random() % 3_000);
+        net.inject(Fault::crash(1).lasting(downtime));
+        net.sleep(SECOND).await;
+        let _ = client.get("k").timeout(2 * SECOND).await;
+        client.put("k", 0).await?;
+        let sent = client.attempts_sent();
+        for value in 0..20 {
+            client.put("k", value).await?;
+        }
+        assert_eq!(client.attempts_sent() - sent, 20);
+        Ok(())
+    });
+}
+
+#[test]
+#[ignore = "long"]
+fn a_client_finds_the_last_members_of_a_large_cluster() {
+    Cluster::new(24).steady().seeds(0..1).run(async |net| {
+        let mut clients = Vec::new();
+        for _ in 0..16 {
+            let only_first = |it: &mut dunlin_client::Options| it.contact_points.truncate(1);
+            clients.push(net.client_with(only_first).await?);
+        }
+        net.client().await?.create_keyspace("new", &[]).await?;
+        net.sleep(5 * SECOND).await;
+        (1..=22).for_each(|node| net.crash(node));
+        // The clients' connections time out.
+        net.sleep(20 * SECOND).await;
+        let get = |at: usize| clients[at].get(format!("k{at}"));
+        net.spawn_each(clients.len(), get).results().await;
+        for client in clients {
+            assert!(client.topology().keyspace_named("new").is_some());
+        }
         Ok(())
     });
 }

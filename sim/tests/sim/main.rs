@@ -3,6 +3,7 @@
 mod background;
 mod batches;
 mod client;
+mod clocks;
 mod cluster;
 mod deletion;
 mod examples;

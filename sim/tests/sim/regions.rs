@@ -12,6 +12,7 @@ use dunlin_sim::{Cluster, Net, Result};
 const REGIONS: [&str; 3] = ["eu-west-1", "us-west-1", "ap-southeast-1"];
 const EU: &str = REGIONS[0];
 const US: &str = REGIONS[1];
+const AP: &str = REGIONS[2];
 /// The round trip from Ireland to California, which is the nearer one of the other regions.
 const R: Duration = Duration::from_millis(141);
 const NEAR: Duration = Duration::from_millis(10);
@@ -167,7 +168,7 @@ fn regions_that_take_turns_on_a_key_leave_it_to_one_proposer() {
 #[test]
 fn a_far_proposer_gets_time_to_answer() {
     cluster().run(async |net| {
-        let client = keyspace(&net, &net.client_in(REGIONS[2]).await?, EU.into()).await?;
+        let client = keyspace(&net, &net.client_in(AP).await?, EU.into()).await?;
         client.increment("sum", 1).await?;
         for _ in 0..5 {
             net.sleep(SECOND).await;
@@ -368,7 +369,7 @@ fn a_default_that_cannot_apply_is_strengthened() {
         stale.put("new", 1).if_absent().await?;
         let named = stale.put("k", 1).consistency(LocalQuorum).await;
         assert!(named.is_err_and(|it| it.status() == Status::InvalidLevel));
-        let outside = net.client_in(REGIONS[2]).await?.in_keyspace("home");
+        let outside = net.client_in(AP).await?.in_keyspace("home");
         assert_eq!(levels(&outside).await?, [EachQuorum; 2]);
 
         eu.alter_keyspace_with("home", &defaults(QUORUM)).await?;
@@ -437,6 +438,31 @@ fn an_idle_client_leaves_its_lost_region_within_one_request() {
         net.healed().await;
         net.sleep(20 * SECOND).await;
         assert_eq!(client.increment("sum", 3).await?.number, Some(5));
+        Ok(())
+    });
+}
+
+#[test]
+fn a_client_learns_that_its_region_has_nodes_again() {
+    cluster().spares(1).run(async |net| {
+        let (reader, scanner) = (net.client_in(AP).await?, net.client_in(AP).await?);
+        net.remove_node(3).await?;
+        net.sleep(5 * SECOND).await;
+        for client in [&reader, &scanner] {
+            client.refresh_topology().await?;
+            let refused = client.get("k").consistency(LocalOne).await;
+            assert!(refused.is_err_and(|it| it.status() == Status::InvalidLevel));
+        }
+        net.add_node().await?;
+        net.rebalanced().await;
+        net.sleep(5 * SECOND).await;
+        reader.get("k").consistency(LocalOne).await?;
+        scanner
+            .scan()
+            .consistency(LocalOne)
+            .next()
+            .await
+            .transpose()?;
         Ok(())
     });
 }

@@ -12,14 +12,14 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use dunlin_protocol::message::{AskFeed, EntryView, FeedPage, FeedReply, ScanCursor};
-use dunlin_protocol::{Epoch, NodeId, PartitionSet, Status};
+use dunlin_protocol::{Epoch, Millis, NodeId, PartitionSet, Status};
 use tokio::time::{Instant, Sleep, sleep_until};
 
 use self::continuity::Check;
 use super::groups::{Failure, Group, Holders, Origin, Turn, advance, change_asked};
 use super::sources::Sources;
 use super::token::{ChangeToken, Mark};
-use crate::core::{Cause, Core, FeedRequest, Miss};
+use crate::core::{Answered, Cause, Core, FeedRequest, Miss};
 use crate::error::Error;
 
 /// How long a node may hold a request of a watch.
@@ -46,13 +46,14 @@ pub(super) enum Mode {
 
 /// What a feed yields.
 pub(super) enum FeedEvent {
-    /// Hand these entries out, and then [end the page](Feed::end_page).
-    Page(Vec<EntryView>),
+    /// Hand these entries out, and then [end the page](Feed::end_page). Also has the time at which
+    /// their node answered.
+    Page(Vec<EntryView>, Millis),
     /// The reader has to list some partitions anew.
     Reset(PartitionSet),
 }
 
-type Answer = Result<(FeedReply, Instant), Miss>;
+type Answer = Result<(FeedReply, Answered), Miss>;
 type Pending = Pin<Box<dyn Future<Output = Answer> + Send>>;
 
 struct Flight {
@@ -516,11 +517,11 @@ impl Feed {
         change_asked(&mut self.groups, node, partitions, change);
     }
 
-    fn begin_page(&mut self, node: NodeId, page: FeedPage, at: Instant) -> FeedEvent {
+    fn begin_page(&mut self, node: NodeId, page: FeedPage, answered: Answered) -> FeedEvent {
         let (epoch, cuts, now) = (page.epoch, page.cuts, Instant::now());
         let fresh = page.fresh_millis.map(Duration::from_millis);
         let is_in_sync = fresh.is_some_and(|it| it < MAX_LAG);
-        let fresh = fresh.and_then(|it| at.checked_sub(it));
+        let fresh = fresh.and_then(|it| answered.at.checked_sub(it));
         let vouched = (Arc::new(Mark { node, epoch, cuts }), fresh);
         for group in self
             .groups
@@ -538,7 +539,7 @@ impl Feed {
             group.begin_page(&vouched);
         }
         (self.page, self.has_had_page) = (Some((node, page.next)), true);
-        FeedEvent::Page(page.entries)
+        FeedEvent::Page(page.entries, answered.time)
     }
 
     /// The groups of the page that is being handed out, and where the next page begins.

@@ -240,8 +240,8 @@ impl Backup {
         {
             let (sources, owner) = (base.sources.clone(), self.generate_id());
             let segments = Segments::new(&self.store, owner, self.options.segment_bytes);
-            // An id may be ahead of the cluster's time, and would let values expire early.
-            let now = self.client.cluster_time().unwrap_or_default();
+            // A merge drops expired values for good, so without a confirmed time it drops none.
+            let now = self.client.confirm_time().await.unwrap_or_default();
             self.merges.start(job, segments, &sources, now).await?;
         }
         Ok(())

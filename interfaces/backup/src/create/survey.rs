@@ -39,7 +39,6 @@ impl Backup {
             (true, true) => Duration::ZERO,
         };
         let left = |timeout: Duration| timeout.saturating_sub(started.elapsed());
-        // The read also brings a time that a majority confirms.
         let tokens = match self.tokens(timeout).await {
             Err(error)
                 if !error.status().is_transient() || self.client.cluster_time().is_none() =>
@@ -48,7 +47,8 @@ impl Backup {
             }
             read => read,
         };
-        let now = self.client.cluster_time().unwrap_or_default();
+        let now = self.client.confirm_time().await.ok();
+        let now = now.or(self.client.cluster_time()).unwrap_or_default();
         let began = now.minus(started.elapsed());
         let confirmed = match Retries::within(left(timeout))
             .run(|| self.newest_topology())

@@ -246,6 +246,7 @@ impl Load {
         };
         let is_large = matches!(value.body, Body::Chunks(_));
         if value.has_expired(client.cluster_time().unwrap_or_default())
+            && value.has_expired(retry(|| client.confirm_time()).await?)
             || is_large && retry(is_kept).await?
         {
             return Ok(());

@@ -200,6 +200,10 @@ impl<F: FnMut(Event)> Import<F> {
         let Ok(Item::Row(line, row)) = item else {
             return self.pass_on(item);
         };
+        if let Err(error) = self.store.confirm_time(&row).await {
+            self.failure = Some(ImportError::Request { line, error });
+            return;
+        }
         let is_expired = self.store.has_expired(&row);
         if line > 0 {
             self.losses.see(&row, is_expired, &mut self.tell);

@@ -128,7 +128,15 @@ impl Store {
         let Expiry::At(time) = row.expiry else {
             return false;
         };
-        self.client.cluster_time().is_some_and(|now| time <= now)
+        self.client.confirmed_time().is_some_and(|now| time <= now)
+    }
+
+    /// Confirms the cluster's time if a row seems expired, so that `has_expired` can tell.
+    pub(super) async fn confirm_time(&self, row: &Row) -> Result<(), Error> {
+        if matches!(row.expiry, Expiry::At(time) if self.client.cluster_time() >= Some(time)) {
+            Box::pin(Retries::default().run(|| self.client.confirm_time())).await?;
+        }
+        Ok(())
     }
 
     /// Sends the writes of `put` until one succeeds, or `may_retry` rejects its error.
@@ -141,6 +149,7 @@ impl Store {
         let mut retries = Retries::default();
         let mut successes = self.successes.load(Ordering::Relaxed);
         loop {
+            self.confirm_time(row).await?;
             if self.has_expired(row) {
                 return Ok(Stored::Expired);
             }

@@ -1,5 +1,6 @@
-//! Tests of the reader and the writer. The tests of the binary import and export on a cluster.
+//! Tests of the reader, the writer and the import. The binary has more tests on a real cluster.
 
+mod clocks;
 mod columns;
 mod fuzzing;
 mod json;

@@ -63,9 +63,8 @@ pub(super) async fn hello(
         }
         tokio::time::sleep(lead).await;
     }
-    let unknown = || Problem::of(Status::NotReady, "the cluster's time is not known yet");
     let hello = Hello {
-        time_micros: micros(client.cluster_time().ok_or_else(unknown)?),
+        time_micros: micros(deadline.bound(client.confirm_time()).await??),
         basis: WriteId::basis(&client),
     };
     Ok(([(CACHE_CONTROL, "no-store")], json_response(&hello)).into_response())

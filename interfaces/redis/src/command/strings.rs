@@ -36,6 +36,10 @@ pub(super) enum Answer {
 }
 
 impl Set {
+    pub(crate) fn has_absolute_expiry(&self) -> bool {
+        matches!(self.expiry, Some(Expiry::At(_)))
+    }
+
     pub(super) fn new(value: &Bytes, guard: Guard, answer: Answer) -> Self {
         Self {
             value: value.clone(),

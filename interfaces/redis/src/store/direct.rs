@@ -36,8 +36,8 @@ impl Target {
                 conditions: [false, false, false, false],
             }) => client.expire(key.clone(), ttl(*millis)),
             Op::Set(set) if set.ignores_old() => match set.guard {
-                Guard::Absent => self.set_if(key, set, Condition::Absent),
-                Guard::Present => self.set_if(key, set, Condition::Present),
+                Guard::Absent => self.set_if(key, set, Condition::Absent).await?,
+                Guard::Present => self.set_if(key, set, Condition::Present).await?,
                 _ => return Ok(None),
             },
             _ => return Ok(None),
@@ -53,10 +53,13 @@ impl Target {
         }))
     }
 
-    fn set_if(&self, key: &Bytes, set: &Set, condition: Condition) -> Write {
-        let mut state = State::default();
-        set.store(&mut state, &self.context);
-        self.write(key, state.entry).condition(condition)
+    async fn set_if(&self, key: &Bytes, set: &Set, condition: Condition) -> Result<Write, Error> {
+        let (mut state, mut context) = (State::default(), self.context);
+        if set.has_absolute_expiry() {
+            context = Box::pin(self.confirmed()).await?.context;
+        }
+        set.store(&mut state, &context);
+        Ok(self.write(key, state.entry).condition(condition))
     }
 
     async fn edit_hash(

@@ -8,7 +8,7 @@ use dunlin_client::{Error, boxed};
 use super::snapshot::Snapshot;
 use super::target::{Target, signed};
 use super::transaction::Transaction;
-use crate::command::{Context, Kind, Op, State};
+use crate::command::{Context, Expire, Expiry, Kind, Op, State};
 use crate::memory::{FREE_LEN, Lease, hold};
 use crate::resp::Reply;
 use crate::script::{Call, MAX_TOTAL_TIME, TOO_LATE};
@@ -62,6 +62,18 @@ impl Step {
             Self::Op(Op::Collection(request)) if request.renames() => &request.keys[..1],
             Self::Op(op) if !op.needs_bytes() => &[],
             _ => self.keys(first),
+        }
+    }
+
+    /// Whether it sets an expiry as a point in time. Scripts do not count: they follow a read.
+    pub(super) fn has_absolute_expiry(&self) -> bool {
+        match self {
+            Self::Op(Op::Set(set)) => set.has_absolute_expiry(),
+            Self::Op(Op::Expire(Expire { expiry, .. }) | Op::GetExpire(expiry)) => {
+                matches!(expiry, Expiry::At(_))
+            }
+            Self::Op(_) | Self::Script(_) => false,
+            Self::Transaction(it) => it.steps.iter().any(|it| it.1.has_absolute_expiry()),
         }
     }
 

@@ -69,6 +69,14 @@ impl Target {
         self.context.now = self.client.cluster_time().map_or(0, |it| signed(it.0));
     }
 
+    /// Returns a copy with a time that a majority confirms. A write that follows no read needs it
+    /// for an absolute expiry, because a wrong clock would turn that write into a delete.
+    pub(super) async fn confirmed(&self) -> Result<Self, Error> {
+        let mut target = self.clone();
+        target.context.now = signed(self.client.confirm_time().await?.0);
+        Ok(target)
+    }
+
     /// Returns a number from the client's randomness, which the simulator controls.
     pub(super) fn seed(&self) -> u64 {
         XxHash3_64::oneshot(self.client.draw_op_id().to_string().as_bytes())

@@ -283,7 +283,12 @@ async fn overwrite(
     target: &Target,
 ) -> Result<(Write, Replies), Error> {
     let mut snapshot = Snapshot::default();
-    let replies = snapshot.apply_all(steps, target).await?;
+    let replies = if steps.iter().any(Step::has_absolute_expiry) {
+        let confirmed = Box::pin(target.confirmed()).await?;
+        snapshot.apply_all(steps, &confirmed).await?
+    } else {
+        snapshot.apply_all(steps, target).await?
+    };
     Ok((
         target
             .write(key, snapshot.state.entry)

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use dunlin_client::{Consistency, KeyspaceSettings, RegionSettings, Serial};
-use dunlin_sim::Cluster;
+use dunlin_sim::{Cluster, Fault};
 
 use crate::{ask, check, connect, simulate};
 
@@ -100,6 +100,25 @@ fn local_deletes_need_no_other_region() {
         let redis = &mut connect(&client, |it| it.databases = vec!["off".into()]);
         net.crash(2);
         check(redis, "SET a 1 => +OK\nDEL a => :1\nDEL a => :0").await;
+        Ok(())
+    });
+}
+
+#[test]
+fn an_unconfirmed_clock_does_not_turn_a_write_into_a_delete() {
+    simulate(3, async |net, client| {
+        let second = Duration::from_secs(1);
+        let expiry = client.cluster_time().ok_or("no time")?.0 + 3_600_000;
+        net.crash(1);
+        net.inject(Fault::clock(1, 86_400_000).lasting(3_600 * second));
+        net.sleep(second).await;
+        net.restart(1);
+        net.sleep(5 * second).await;
+        for (key, guard) in [("a", ""), ("b", " NX")] {
+            let client = net.client_with(|it| it.contact_points.truncate(1)).await?;
+            let table = format!("SET {key} 1{guard} PXAT {expiry} => +OK\nGET {key} => 1");
+            check(&mut connect(&client, |_| ()), &table).await;
+        }
         Ok(())
     });
 }

@@ -196,7 +196,7 @@ impl Keys {
             bytes += len;
         }
         // Counting from now, neither a slow import nor the server's clock prolongs a TTL.
-        let now = self.client.as_ref().and_then(Client::cluster_time);
+        let now = self.client.as_ref().and_then(Client::confirmed_time);
         let mut found = Vec::new();
         for (key, kind) in asked {
             let max_len = kind
