@@ -311,7 +311,8 @@ impl Client {
         self.core.confirmed_time()
     }
 
-    /// Returns the [confirmed time](Self::confirmed_time), and asks the nodes for it if necessary.
+    /// Returns the [confirmed time](Self::confirmed_time). Asks the nodes for it unless one has
+    /// confirmed it in the last few seconds.
     ///
     /// # Errors
     /// Fails with `NOT_READY` if no node with a confirmed clock answers in time.

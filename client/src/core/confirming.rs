@@ -1,10 +1,16 @@
 //! The step of [`Core`] that gets a time which a majority has confirmed.
 
+use std::time::Duration;
+
 use dunlin_protocol::message::ClientRequest;
 use dunlin_protocol::{Millis, Status};
 
 use super::{ANSWER_TIMEOUT, Core, Purpose};
 use crate::error::Error;
+
+/// An older confirmation is renewed, because the cluster may have adopted another time since. Front
+/// ends that poll for tokens always have a newer one.
+const RENEW_AFTER: Duration = Duration::from_secs(5);
 
 impl Core {
     pub(crate) fn confirmed_time(&self) -> Option<Millis> {
@@ -14,7 +20,11 @@ impl Core {
 
     /// Asks one member after the other for its status, until one has a confirmed clock.
     pub(crate) async fn confirm_time(&self) -> Result<Millis, Error> {
-        if let Some(time) = self.confirmed_time() {
+        let recent = || {
+            let now = self.ticks.now();
+            self.session().confirmed_within(RENEW_AFTER, now)
+        };
+        if let Some(time) = recent() {
             return Ok(time);
         }
         let deadline = self.ticks.now() + self.timeout();
@@ -22,11 +32,12 @@ impl Core {
             let left = deadline.since(self.ticks.now());
             let timeout = left.min(ANSWER_TIMEOUT + 4 * self.distance());
             let _ = self.ask(&ClientRequest::Status, vec![node], timeout).await;
-            if let Some(time) = self.confirmed_time() {
+            if let Some(time) = recent() {
                 return Ok(time);
             }
         }
         let why = "no node with a confirmed clock has answered, so the cluster's time is not known";
-        Err(Error::refused(Status::NotReady, why))
+        self.confirmed_time()
+            .ok_or_else(|| Error::refused(Status::NotReady, why))
     }
 }

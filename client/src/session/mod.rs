@@ -91,8 +91,12 @@ impl Session {
 
     /// Returns the time of a node which has carried out an operation recently.
     pub(crate) fn confirmed_time(&self, now: Tick) -> Option<Millis> {
+        self.confirmed_within(CONFIRMED_FOR, now)
+    }
+
+    pub(crate) fn confirmed_within(&self, age: Duration, now: Tick) -> Option<Millis> {
         let (at, time) = self.confirmed?;
-        (now.since(at) < CONFIRMED_FOR).then(|| time + now.since(at))
+        (now.since(at) < age).then(|| time + now.since(at))
     }
 
     /// Returns the latest time that the cluster may have. It may have stepped forward since it was

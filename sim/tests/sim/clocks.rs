@@ -1,4 +1,4 @@
-//! The cluster serves without a node that has booted with its clock a day ahead.
+//! A node has booted with its clock a day ahead.
 
 use std::time::Duration;
 
@@ -88,6 +88,18 @@ fn every_kind_of_request_succeeds() {
             }
         }
         assert!(failed.is_empty(), "{failed:#?}");
+        Ok(())
+    });
+}
+
+#[test]
+fn an_idle_client_confirms_the_time_that_the_cluster_has_adopted() {
+    Cluster::new(1).steady().seeds(0..1).run(async |net| {
+        let client = net.client().await?;
+        let before = client.confirm_time().await?;
+        boot_first_node_ahead(&net).await;
+        net.sleep(10 * SECOND).await;
+        assert!(client.confirm_time().await? > before + 23 * HOUR);
         Ok(())
     });
 }

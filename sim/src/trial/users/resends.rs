@@ -9,12 +9,16 @@ use super::call::{Ended, write_ended, write_for};
 use crate::random::Random;
 use crate::trial::journal::op_record::{Intent, is_decided};
 
-/// Refreshes a time that deviates from the machine's clock, as the HTTP server does before `hello`.
+/// Refreshes the client's time as the HTTP server does for `hello`.
 pub(super) async fn refresh_time(client: &Client, wall: Millis) {
-    let deviation = client.cluster_time().map(|it| it.0.abs_diff(wall.0));
-    if deviation.map(Duration::from_millis) > Some(Times::default().max_clock_skew / 2) {
-        let _ = tokio::time::timeout(Duration::from_secs(1), client.status()).await;
-    }
+    let refresh = async {
+        let deviation = client.cluster_time().map(|it| it.0.abs_diff(wall.0));
+        if deviation.map(Duration::from_millis) > Some(Times::default().max_clock_skew / 2) {
+            let _ = client.status().await;
+        }
+        client.confirm_time().await
+    };
+    let _ = tokio::time::timeout(Duration::from_secs(1), refresh).await;
 }
 
 /// Generates a write id as docs/reference/clients.md describes.
