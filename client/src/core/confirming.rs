@@ -10,7 +10,7 @@ use crate::error::Error;
 
 /// An older confirmation is renewed, because the cluster may have adopted another time since. Front
 /// ends that poll for tokens always have a newer one.
-const RENEW_AFTER: Duration = Duration::from_secs(5);
+pub(super) const RENEW_AFTER: Duration = Duration::from_secs(5);
 
 impl Core {
     pub(crate) fn confirmed_time(&self) -> Option<Millis> {
@@ -21,8 +21,12 @@ impl Core {
     /// Asks one member after the other for its status, until one has a confirmed clock.
     pub(crate) async fn confirm_time(&self) -> Result<Millis, Error> {
         let recent = || {
-            let now = self.ticks.now();
-            self.session().confirmed_within(RENEW_AFTER, now)
+            let (now, session) = (self.ticks.now(), self.session());
+            // In an outage, not every caller waits for a renewal to fail.
+            if (session.unconfirmed_at).is_some_and(|at| now.since(at) < RENEW_AFTER) {
+                return session.confirmed_time(now);
+            }
+            session.confirmed_within(RENEW_AFTER, now)
         };
         if let Some(time) = recent() {
             return Ok(time);
@@ -36,6 +40,7 @@ impl Core {
                 return Ok(time);
             }
         }
+        self.session().unconfirmed_at = Some(self.ticks.now());
         let why = "no node with a confirmed clock has answered, so the cluster's time is not known";
         self.confirmed_time()
             .ok_or_else(|| Error::refused(Status::NotReady, why))

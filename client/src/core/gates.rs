@@ -278,7 +278,11 @@ impl Slot {
     /// cluster, so they keep the slot until one is answered, for a bounded time.
     pub(super) fn end(mut self, status: Status, timeout: Duration, flights: &mut Flights) {
         self.note(status, timeout);
-        if matches!(status, Status::Timeout | Status::ReadTimeout) && !flights.sent.is_empty() {
+        if !matches!(status, Status::Timeout | Status::ReadTimeout) {
+            return;
+        }
+        flights.sent.retain(|it| !it.1.is_unsent());
+        if !flights.sent.is_empty() {
             let mut late = Flights {
                 sent: Vec::from_iter(flights.sent.drain(..).map(|it| (it.0, it.1, None))),
                 ..Flights::default()

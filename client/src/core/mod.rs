@@ -206,7 +206,8 @@ impl Core {
 
     pub(crate) fn draw_op_id(&self) -> OpId {
         let now = self.ticks.now();
-        self.session().draw(NodeId(0), now).unwrap_or(OpId::ZERO)
+        let id = self.session().draw_confirmed(confirming::RENEW_AFTER, now);
+        id.unwrap_or(OpId::ZERO)
     }
 
     /// Generates an upload id, which is as unique as an operation id.

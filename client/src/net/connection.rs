@@ -3,33 +3,29 @@
 //! It has two long-lived streams, one for small requests and one for large ones. Replies are
 //! matched with their requests by number.
 
-use std::collections::BTreeMap;
 use std::future::Future;
 use std::pin::Pin;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
-use bytes::{Bytes, BytesMut};
 use dunlin_protocol::Terms;
 use dunlin_protocol::codec::encode_operation;
-use dunlin_protocol::frame::{Frame, FrameError, read_frame, write_frame};
+use dunlin_protocol::frame::{FrameError, write_frame};
 use dunlin_protocol::message::{Batch, ClientReply, ClientRequest, Hello, Opcode, Welcome};
-use dunlin_protocol::{NodeId, Operation, Outgoing, Status, Version};
-use quinn::{RecvStream, SendStream, VarInt};
+use dunlin_protocol::{NodeId, Operation, Outgoing, Version};
+use quinn::VarInt;
 use rustls::pki_types::CertificateDer;
-use tokio::sync::{Notify, oneshot};
+use tokio::sync::oneshot;
 
 use super::direct::{self, DirectLink};
+use super::lane::{FrameReader, Lane, ReadError};
 use crate::error::ProtocolError;
-use crate::task::boxed;
 use crate::trace::write_traced;
 
 /// Values above this size use the second stream, so that small requests never wait behind them.
 const SMALL_BYTES: usize = 64 << 10;
-/// Maximum size of one write to a stream.
-const WRITE_BYTES: usize = 32 << 10;
 
 /// A connection after the handshake with the node. Closed when it is dropped.
 #[derive(Debug)]
@@ -272,6 +268,11 @@ impl PendingReply {
             receiver,
         }
     }
+
+    /// Returns whether dropping this keeps the request from being sent.
+    pub(crate) fn is_unsent(&self) -> bool {
+        matches!(&self.source, Source::Quic(lane) if lane.is_unsent(self.id))
+    }
 }
 
 impl Future for PendingReply {
@@ -287,190 +288,9 @@ impl Drop for PendingReply {
     fn drop(&mut self) {
         if !self.receiver.is_terminated() {
             match &self.source {
-                Source::Quic(lane) => drop(lane.state().pending.remove(&self.id)),
+                Source::Quic(lane) => lane.abandon(self.id),
                 Source::Direct(link) => link.abandon(self.id),
             }
         }
-    }
-}
-
-/// One stream, with the bytes to send and the requests that wait for a reply.
-#[derive(Debug)]
-pub(super) struct Lane {
-    state: Mutex<LaneState>,
-    changed: Notify,
-}
-
-#[derive(Debug, Default)]
-struct LaneState {
-    out: Outgoing,
-    pending: BTreeMap<u64, oneshot::Sender<ClientReply>>,
-    ended: bool,
-}
-
-impl Lane {
-    fn start(quic: quinn::Connection, send: SendStream, reader: FrameReader) -> Arc<Self> {
-        let lane = Arc::new(Self {
-            state: Mutex::default(),
-            changed: Notify::new(),
-        });
-        let (writing, reading) = (lane.clone(), lane.clone());
-        tokio::spawn(boxed(async move { writing.write(send).await }));
-        tokio::spawn(boxed(async move {
-            let reason = reading.read(reader).await;
-            if let Some(reason) = reason {
-                tracing::debug!(remote = %quic.remote_address(), reason, "a connection ends");
-                quic.close(
-                    VarInt::from_u32(u32::from(u16::from(Status::BadFrame))),
-                    reason.as_bytes(),
-                );
-            } else {
-                quic.close(VarInt::from_u32(0), b"");
-            }
-            reading.end();
-        }));
-        lane
-    }
-
-    fn state(&self) -> MutexGuard<'_, LaneState> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn queue(
-        self: &Arc<Self>,
-        id: u64,
-        capacity: usize,
-        write: impl FnOnce(&mut Outgoing) -> Result<(), FrameError>,
-    ) -> Result<PendingReply, Closed> {
-        let (sender, receiver) = oneshot::channel();
-        let mut state = self.state();
-        // The bytes of a request stay here when it is given up. If the node hangs, they would pile
-        // up.
-        if state.ended || state.out.len() >= capacity.max(1) {
-            return Err(Closed);
-        }
-        // Callers check that a request fits into a frame, so this is a bug of ours. Nothing was
-        // sent.
-        write(&mut state.out).map_err(|_| Closed)?;
-        state.pending.insert(id, sender);
-        drop(state);
-        self.changed.notify_one();
-        Ok(PendingReply::new(id, Source::Quic(self.clone()), receiver))
-    }
-
-    /// Fails all requests that still wait for a reply.
-    fn end(&self) {
-        let pending = {
-            let mut state = self.state();
-            state.ended = true;
-            state.out = Outgoing::default();
-            std::mem::take(&mut state.pending)
-        };
-        drop(pending);
-        self.changed.notify_one();
-    }
-
-    /// Writes queued bytes until the stream ends. Requests that were queued meanwhile go out in one
-    /// write.
-    async fn write(&self, mut send: SendStream) {
-        loop {
-            let chunk = {
-                let mut state = self.state();
-                if state.ended {
-                    return;
-                }
-                state.out.take_first(WRITE_BYTES)
-            };
-            if chunk.is_empty() {
-                self.changed.notified().await;
-            } else if send.write_chunk(chunk).await.is_err() {
-                // The reading task notices the loss too, and ends the lane.
-                return;
-            }
-        }
-    }
-
-    /// Hands each reply to its request. Returns `None` when the stream ends, or the reason if the
-    /// node sends something invalid.
-    async fn read(&self, mut reader: FrameReader) -> Option<String> {
-        loop {
-            let frame = match reader.next().await {
-                Ok(Some(frame)) => frame,
-                Ok(None) | Err(ReadError::Lost) => return None,
-                Err(ReadError::Frame(error)) => return Some(error.to_string()),
-            };
-            let reply = match ClientReply::read(&frame) {
-                Ok(reply) => reply,
-                Err(error) => return Some(error.to_string()),
-            };
-            let asker = self.state().pending.remove(&frame.request_id);
-            if let Some(asker) = asker {
-                // The request may have been given up.
-                let _ = asker.send(reply);
-            }
-        }
-    }
-}
-
-enum ReadError {
-    Lost,
-    Frame(FrameError),
-}
-
-struct FrameReader {
-    stream: RecvStream,
-    buffer: BytesMut,
-    chunks: [Bytes; 16],
-}
-
-impl FrameReader {
-    fn new(stream: RecvStream) -> Self {
-        Self {
-            stream,
-            buffer: BytesMut::new(),
-            chunks: Default::default(),
-        }
-    }
-
-    /// Returns the next frame, or `None` if the stream has ended.
-    async fn next(&mut self) -> Result<Option<Frame>, ReadError> {
-        loop {
-            if let Some(frame) = read_frame(&mut self.buffer).map_err(ReadError::Frame)? {
-                return Ok(Some(frame));
-            }
-            let Some(count) = self
-                .stream
-                .read_chunks(&mut self.chunks)
-                .await
-                .map_err(|_| ReadError::Lost)?
-            else {
-                return Ok(None);
-            };
-            for chunk in &mut self.chunks[..count] {
-                self.buffer.extend_from_slice(&std::mem::take(chunk));
-            }
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn requests_that_were_given_up_do_not_pile_up() {
-        let lane = Arc::new(Lane {
-            state: Mutex::default(),
-            changed: Notify::new(),
-        });
-        // Nothing is sent, because the node hangs.
-        for id in 0..10 {
-            let queued = lane.queue(id, 100, |out| {
-                out.put(&[0; 60]);
-                Ok(())
-            });
-            assert_eq!(queued.is_ok(), id < 2);
-        }
-        assert_eq!(lane.state().out.len(), 120);
     }
 }

@@ -10,6 +10,7 @@ pub(crate) mod dialing;
 pub(crate) mod direct;
 pub(crate) mod door;
 mod identity;
+mod lane;
 pub(crate) mod pool;
 pub(crate) mod race;
 pub(crate) mod tls;

@@ -34,6 +34,10 @@ pub struct Session {
     /// majority has confirmed does that.
     confirmed: Option<(Tick, Millis)>,
     confirmed_by: NodeId,
+    /// Whether a node has refused an id for its time since then.
+    is_doubted: bool,
+    /// When no node last answered a request for a confirmed time.
+    pub(crate) unconfirmed_at: Option<Tick>,
     origin: u64,
     last_id: u64,
     seen: Stamp,
@@ -65,6 +69,8 @@ impl Session {
             clock: ClusterClock::default(),
             confirmed: None,
             confirmed_by: NodeId(0),
+            is_doubted: false,
+            unconfirmed_at: None,
             origin,
             last_id: 0,
             seen: Stamp::ZERO,
@@ -97,6 +103,13 @@ impl Session {
     pub(crate) fn confirmed_within(&self, age: Duration, now: Tick) -> Option<Millis> {
         let (at, time) = self.confirmed?;
         (now.since(at) < age).then(|| time + now.since(at))
+    }
+
+    /// Generates an id for any node. It has the time of the node that was confirmed within `age`.
+    /// Otherwise, or if a node has refused an id since, it has that of the node heard last.
+    pub(crate) fn draw_confirmed(&mut self, age: Duration, now: Tick) -> Option<OpId> {
+        let confirmed = self.confirmed_within(age, now).filter(|_| !self.is_doubted);
+        self.draw(confirmed.map_or(NodeId(0), |_| self.confirmed_by), now)
     }
 
     /// Returns the latest time that the cluster may have. It may have stepped forward since it was
@@ -145,9 +158,11 @@ impl Session {
             }
             _ => false,
         };
+        self.is_doubted |= matches!(&reply.body, ReplyBody::Outcome(it)
+            if matches!(it.status, Status::Redraw | Status::OpExpired | Status::ClockSkew));
         if is_confirmed {
             self.confirmed = self.clock.now(node, received).map(|time| (received, time));
-            self.confirmed_by = node;
+            (self.confirmed_by, self.is_doubted) = (node, false);
         } else if node == self.confirmed_by
             && matches!(&reply.body, ReplyBody::Outcome(it) if it.status == Status::ClockSkew)
             && self.cluster_time(sent) > Some(reply.now + self.times.redraw_window)
@@ -490,6 +505,14 @@ mod tests {
         );
         let later = Tick(0) + Duration::from_secs(1);
         assert_eq!(session.cluster_time(later), Some(Millis(2_000)));
+
+        // Ids follow the confirmed time until a node refuses one.
+        let mut drawing = session.clone();
+        for (status, time) in [(Status::NotReady, 2_000), (Status::OpExpired, 9_000_000)] {
+            drawing.replied(NodeId(2), later, later, &of(9_000_000, status));
+            let id = drawing.draw_confirmed(CONFIRMED_FOR, later);
+            assert_eq!(id.map(|it| it.wall()), Some(Millis(time)));
+        }
 
         // Only the node that confirmed the time can show that it has stopped for a while.
         let later = Tick(0) + Duration::from_secs(30);

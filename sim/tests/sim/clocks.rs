@@ -93,6 +93,16 @@ fn every_kind_of_request_succeeds() {
 }
 
 #[test]
+fn an_id_has_the_time_that_was_just_confirmed() {
+    Cluster::new(3).steady().seeds(0..1).run(async |net| {
+        boot_first_node_ahead(&net).await;
+        let db = misled(&net).await?;
+        assert!(misled_expiry(&db).await? > db.draw_op_id().wall());
+        Ok(())
+    });
+}
+
+#[test]
 fn an_idle_client_confirms_the_time_that_the_cluster_has_adopted() {
     Cluster::new(1).steady().seeds(0..1).run(async |net| {
         let client = net.client().await?;

@@ -28,6 +28,38 @@ fn a_large_value_gets_through_340_ms_with_loss() {
 }
 
 #[test]
+fn requests_that_have_timed_out_do_not_hold_up_a_slow_link() {
+    let (near, far) = ("ap-southeast-1", "sa-east-1");
+    let cluster = Cluster::new(2).regions([near, far]).seeds(0..1);
+    cluster.run(async |net| {
+        let client = net.client_in(near).await?;
+        let rule = RegionSettings::default().replicas_in(far, 1);
+        let settings = KeyspaceSettings::default().regions(rule);
+        client.create_keyspace_with("far", &settings).await?;
+        let client = client.in_keyspace("far");
+        net.crash_region(near);
+        net.sleep(Duration::from_secs(10)).await;
+        client.put("stock", 1).await?;
+        let loss = Noise {
+            loss: 0.02,
+            ..Noise::default()
+        };
+        net.inject(Fault::noise(loss).lasting(Duration::from_secs(600)));
+        let mut writes = tokio::task::JoinSet::new();
+        for key in 0..100 {
+            let put = client.put(key.to_string(), vec![7; 20_000]);
+            writes.spawn_local(put.timeout(Duration::from_secs(2)).into_future());
+        }
+        assert!(writes.join_all().await.iter().any(Result::is_err));
+        let start = net.elapsed();
+        client.get("stock").timeout(Duration::from_secs(60)).await?;
+        let took = net.elapsed() - start;
+        assert!(took < Duration::from_secs(3), "{took:?}");
+        Ok(())
+    });
+}
+
+#[test]
 fn a_client_in_a_lost_region_finds_a_far_survivor_that_has_restarted() {
     let regions = ["ap-southeast-1", "ap-southeast-1", "sa-east-1"];
     Cluster::new(3)

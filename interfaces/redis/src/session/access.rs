@@ -3,11 +3,13 @@
 //! Both are looked up again for each wave, so a revoked token or a renamed keyspace affects
 //! connections that are open.
 
-use std::sync::Arc;
+use std::sync::{Arc, PoisonError};
+use std::time::Duration;
 
 use dunlin_client::{Consistency, Error, Level, boxed};
 use dunlin_front::authorize;
-use dunlin_protocol::Right;
+use dunlin_protocol::{Right, Version};
+use tokio::time::Instant;
 
 use super::Session;
 use crate::command::{Command, Control, Form};
@@ -16,6 +18,9 @@ use crate::store::Target;
 
 pub(super) const NO_AUTH: Reply = Reply::error("NOAUTH Authentication required.");
 const WRONG_PASS: &str = "WRONGPASS invalid username-password pair";
+/// How often a listener checks an older cluster's version, and how long a command waits for that.
+const VERSION_PERIOD: Duration = Duration::from_secs(1);
+const VERSION_WAIT: Duration = Duration::from_millis(50);
 
 impl Session {
     /// Checks the rights for a command, and prepares the target if it needs one.
@@ -85,7 +90,28 @@ impl Session {
         self.target.as_ref().expect("the command was admitted")
     }
 
+    /// Looks for `upgrade finish`. A command that is refused here gets no reply that would tell.
+    async fn check_version(&mut self) {
+        let (now, due) = (Instant::now(), &self.service.version_due);
+        let take_turn = || {
+            let mut due = due.lock().unwrap_or_else(PoisonError::into_inner);
+            let is_due = *due <= now;
+            *due = if is_due { now + VERSION_PERIOD } else { *due };
+            is_due
+        };
+        if take_turn()
+            && let Ok(client) = self.host.client()
+            && client.cluster_version() < Version::TRANSACTIONS
+        {
+            let fetch = tokio::spawn(boxed(async move { client.refresh_topology().await }));
+            let _ = tokio::time::timeout(VERSION_WAIT, fetch).await;
+        }
+    }
+
     pub(super) async fn refresh_target(&mut self) -> Result<(), Error> {
+        if !(self.target.as_ref()).is_some_and(|it| it.context.has_collections) {
+            boxed(self.check_version()).await;
+        }
         let generation = self.host.generation();
         let is_current =
             self.target

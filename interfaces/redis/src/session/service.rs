@@ -1,7 +1,7 @@
 //! `Service`: what the connections of one listener share.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
+use std::sync::{Arc, Mutex};
 
 use dunlin_front::Live;
 use tokio::sync::Semaphore;
@@ -22,6 +22,8 @@ pub struct Service {
     pub(super) groups: Semaphore,
     pub(super) cursors: Cursors,
     pub(super) started: Instant,
+    /// When to check the cluster's version next.
+    pub(super) version_due: Mutex<Instant>,
     /// The numbers of connections so far, of those that have closed, and of commands.
     pub(super) last_id: AtomicI64,
     pub(super) closed: AtomicI64,
@@ -54,6 +56,7 @@ impl Service {
             groups: Semaphore::new(MAX_GROUPS),
             cursors: Cursors::default(),
             started: Instant::now(),
+            version_due: Mutex::new(Instant::now()),
             last_id: AtomicI64::new(0),
             closed: AtomicI64::new(0),
             commands: AtomicI64::new(0),

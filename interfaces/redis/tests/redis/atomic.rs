@@ -131,7 +131,11 @@ fn several_keys_need_version_4() {
             MSETNX a 1 => :1
             RENAME a a => +OK
             RENAME a b => -CROSSSLOT..";
-        check(&mut connect(&net.client().await?, |_| ()), table).await;
+        let redis = &mut connect(&net.client().await?, |_| ());
+        check(redis, table).await;
+        net.upgrade().await;
+        net.sleep(Duration::from_secs(10)).await;
+        check(redis, "MSET a 1 b 2 => +OK").await;
         Ok(())
     });
 }

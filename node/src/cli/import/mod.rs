@@ -345,8 +345,12 @@ pub(crate) async fn run(common: &Common, task: Import, output: &mut Output) -> R
         print_dry_run(items, &mut report).await
     } else {
         let stored = with_client(common, async |client| {
-            // If this fails, the first write says why.
+            // If these fail, the first write says why.
             let is_merging = is_merging(client).await;
+            if is_merging.is_ok() {
+                // A source's TTLs count from this time.
+                let _ = client.confirm_time().await;
+            }
             let items = source.items(
                 Some(client),
                 is_merging.unwrap_or(false),
