@@ -19,7 +19,7 @@ const UNNAMED: OpId = Stamp::from_bits(1);
 
 impl Case<'_> {
     pub(super) fn check_history(self, findings: &mut Findings) {
-        let (events, mut from) = (self.events(), Tick(0));
+        let (mut events, mut from) = (self.events(), Tick(0));
         let gaps = self
             .key
             .losses
@@ -37,6 +37,9 @@ impl Case<'_> {
                 self.check_piece(&piece.into_iter().collect(), findings);
             }
             from = from.max(gap.end);
+            // The loss may have made a serial key plain again.
+            let later = events.partition_point(|it| it.invoked_at <= from.0);
+            self.forgive_unsynced(&mut events[later..]);
         }
     }
 

@@ -474,6 +474,20 @@ fn a_loss_of_power_takes_only_plain_writes_that_were_not_synced() {
 }
 
 #[test]
+fn a_key_syncs_its_plain_writes_only_if_it_is_serial_since_its_last_loss() {
+    for (serial_at, broken) in [(1, None), (25, Some(Linearizable))] {
+        let mut ops = vec![put(serial_at, Level::Serial)];
+        ops.extend([30, 35].map(|it| put(it, Level::Quorum)));
+        ops.extend([read(31, Some(30)), read(39, Some(30))]);
+        ops.sort_by_key(|it| it.invoked);
+        let mut facts = facts(ops);
+        facts.keys[0].losses.push(loss(true, 0));
+        facts.unsynced.push(at(34)..at(37));
+        check(&facts, broken);
+    }
+}
+
+#[test]
 fn a_backup_has_no_invented_value_and_no_gap_after_a_delete_in_doubt() {
     let delete = OpRecord {
         outcome: Outcome::of(Status::Timeout),
