@@ -154,7 +154,7 @@ pub(crate) struct Net {
     /// The options of the engines.
     options: Options,
     /// What each node was started with.
-    configs: Vec<NodeConfig>,
+    pub(crate) configs: Vec<NodeConfig>,
     millis: u64,
     /// The messages in flight that are not held back.
     pub(crate) queue: VecDeque<Message>,

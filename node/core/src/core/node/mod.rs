@@ -161,6 +161,8 @@ impl Node {
         let mut replica = Replica::new(node, replica, store, times, reserve);
         replica.recall_pendings(gossip.placement());
         let healing = Healing::new(node);
+        let mut machines = Machines::new(node, coordinator, times, seed);
+        machines.jobs.topology.first_look_at = (life.boot.0 > 1).then_some(Tick(0));
         Self {
             id: node,
             format,
@@ -173,7 +175,7 @@ impl Node {
             peers: Peers::new(node),
             gossip,
             dispatch: Dispatch::default(),
-            machines: Machines::new(node, coordinator, times, seed),
+            machines,
             replica,
             moment: None,
             was_ready: false,

@@ -112,6 +112,9 @@ pub(crate) struct Reconfigurer {
     round_at: Tick,
     /// When the stored topology may next be read without a change.
     look_at: Tick,
+    /// When to read it after a restart, until that succeeds. This node may have decided a topology
+    /// just before, which nobody has.
+    pub(crate) first_look_at: Option<Tick>,
     /// When the first new member was seen to run, while one waits for its share.
     newcomer_since: Option<Tick>,
     /// The number of partitions that could be finished in the last round.
@@ -389,6 +392,9 @@ impl Reconfigurer {
 
     /// Looks at the topology that was read, before the first change is made.
     fn change(&mut self, read: Outcome, cx: &mut JobContext<'_, '_>) {
+        if matches!(read.status, Status::Ok | Status::NotFound) {
+            self.first_look_at = None;
+        }
         if let Err(refusal) = extending::own_extension(cx.placement) {
             return self.end_change(refusal, cx);
         }

@@ -26,9 +26,10 @@ const MOST_WAITS: u32 = 5;
 impl Reconfigurer {
     /// What follows [`begin_round`](Self::begin_round). The node hands out all replies after each
     /// step, so a step sees what the one before has ended.
-    pub(crate) const ROUND_STEPS: [fn(&mut Self, &mut JobContext<'_, '_>); 4] = [
+    pub(crate) const ROUND_STEPS: [fn(&mut Self, &mut JobContext<'_, '_>); 5] = [
         Self::ask_what_became,
         Self::take_turn,
+        Self::look_after_restart,
         Self::see_to_drops,
         Self::settle_newcomers,
     ];
@@ -79,6 +80,17 @@ impl Reconfigurer {
         }
     }
 
+    fn look_after_restart(&mut self, cx: &mut JobContext<'_, '_>) {
+        let is_due = self.first_look_at.is_some_and(|at| at <= cx.now.tick);
+        if is_due && self.wanted.is_empty() && can_look(cx) {
+            self.first_look_at = Some(cx.now.tick + LOOK);
+            let (node, partitions) = (cx.me, Vec::new());
+            self.wanted
+                .push_back(Change::Copied { node, partitions }.into());
+            self.next_change(cx);
+        }
+    }
+
     fn see_to_drops(&mut self, cx: &mut JobContext<'_, '_>) {
         self.ask_for_epochs(cx);
         self.advance_drops(cx);
@@ -108,9 +120,8 @@ impl Reconfigurer {
             return false;
         }
         self.look_at = cx.now.tick + LOOK;
-        let (topology, works) = (cx.placement.topology(), |node| cx.peers.is_working(node));
-        let is_one_down = topology.members.iter().any(|member| !works(member.id));
-        is_one_down && cx.clock.is_confirmed() && topology.keepers.has_quorum(works)
+        let members = &cx.placement.topology().members;
+        members.iter().any(|it| !cx.peers.is_working(it.id)) && can_look(cx)
     }
 
     /// The member to which the others report now: a working one that keeps the topology.
@@ -197,4 +208,9 @@ impl Reconfigurer {
         let copied = self.copied.iter().filter(is_finished);
         copied.map(|(moving, _)| *moving).collect()
     }
+}
+
+fn can_look(cx: &Context<'_>) -> bool {
+    let keepers = &cx.placement.topology().keepers;
+    cx.clock.is_confirmed() && keepers.has_quorum(|node| cx.peers.is_working(node))
 }
