@@ -317,15 +317,18 @@ fn change_becomes_known_although_its_node_is_lost() {
 
 #[test]
 fn change_becomes_known_although_its_node_restarts_before_storing_it() {
-    let mut net = Net::new(3);
-    let standing = net.configs[2].standing.clone();
-    net.hold(|m| m.from == 2 && has_topology(m));
-    let (name, settings) = ("logs".to_owned(), Vec::new());
-    net.decide(2, Change::CreateKeyspace { name, settings });
-    net.configs[2].standing = standing;
-    net.restart(2);
-    net.let_go();
-    assert_eq!([0, 1, 2].map(|it| epoch(&net, it)), [Epoch(1); 3]);
-    net.pass_seconds(3);
-    assert_eq!([0, 1, 2].map(|it| epoch(&net, it)), [Epoch(2); 3]);
+    // With a wrong clock, that node cannot read the topology itself.
+    for (skew, seconds) in [(0, 3), (86_400_000, 220)] {
+        let mut net = Net::new(3);
+        let standing = net.configs[2].standing.clone();
+        net.hold(|m| m.from == 2 && has_topology(m));
+        let (name, settings) = ("logs".to_owned(), Vec::new());
+        net.decide(2, Change::CreateKeyspace { name, settings });
+        (net.configs[2].standing, net.skew[2]) = (standing, skew);
+        net.restart(2);
+        net.let_go();
+        assert_eq!([0, 1, 2].map(|it| epoch(&net, it)), [Epoch(1); 3]);
+        net.pass_seconds(seconds);
+        assert_eq!([0, 1].map(|it| epoch(&net, it)), [Epoch(2); 2]);
+    }
 }

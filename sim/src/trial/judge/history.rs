@@ -25,10 +25,12 @@ impl Case<'_> {
             .losses
             .iter()
             .filter(|it| it.has_quorum)
-            .map(|it| it.time.clone());
-        let mut gaps = Vec::from_iter(gaps.chain(std::iter::once(Tick::NEVER..Tick::NEVER)));
-        gaps.sort_by_key(|it| it.start);
-        for gap in gaps {
+            .map(|it| (it.time.clone(), it.fresh));
+        let mut gaps = Vec::from_iter(gaps.chain([(Tick::NEVER..Tick::NEVER, Tick(0))]));
+        gaps.sort_by_key(|it| it.0.start);
+        // The first event after the last loss that may have made the key plain again.
+        let mut first = 0;
+        for (gap, fresh) in gaps {
             let piece = match from {
                 Tick(0) => Some(until(&events, gap.start.0)),
                 _ => resumed(self.reopened(until(&events, gap.start.0), from), from.0),
@@ -37,9 +39,11 @@ impl Case<'_> {
                 self.check_piece(&piece.into_iter().collect(), findings);
             }
             from = from.max(gap.end);
-            // The loss may have made a serial key plain again.
-            let later = events.partition_point(|it| it.invoked_at <= from.0);
-            self.forgive_unsynced(&mut events[later..]);
+            let is_kept = |it: &Event| matches!(it.reply(), Some((at, Reply::Written { .. })) if at < fresh.0);
+            if !(events[first..].iter()).any(|it| it.turns_serial() && is_kept(it)) {
+                first = events.partition_point(|it| it.invoked_at <= from.0);
+                self.forgive_unsynced(&mut events[first..]);
+            }
         }
     }
 

@@ -19,6 +19,8 @@ const ROUND: Duration = Duration::from_secs(1);
 const TURN: Duration = Duration::from_secs(10);
 /// Time between two reads of the stored topology while a member is down.
 const LOOK: Duration = Duration::from_secs(5);
+/// Otherwise it is read in one of so many turns. No number of keepers divides that.
+const LOOK_TURNS: u64 = 7;
 /// Maximum number of rounds for which finished partitions wait for others. Each epoch costs all
 /// nodes some work.
 const MOST_WAITS: u32 = 5;
@@ -114,22 +116,22 @@ impl Reconfigurer {
     }
 
     /// Returns whether to read the stored topology now, although nothing is to be changed. A member
-    /// that is down or stuck may have decided a later one, and told nobody.
+    /// may have decided a later one, and told nobody. Not every such member is seen to be stuck.
     fn has_to_look(&mut self, cx: &Context<'_>) -> bool {
         if cx.now.tick < self.look_at {
             return false;
         }
         self.look_at = cx.now.tick + LOOK;
         let members = &cx.placement.topology().members;
-        members.iter().any(|it| !cx.peers.is_working(it.id)) && can_look(cx)
+        let is_one_down = members.iter().any(|it| !cx.peers.is_working(it.id));
+        (is_one_down || turn(cx).is_multiple_of(LOOK_TURNS)) && can_look(cx)
     }
 
     /// The member to which the others report now: a working one that keeps the topology.
     pub(super) fn keeper_in_turn(&self, cx: &Context<'_>) -> Option<NodeId> {
         let keepers = cx.placement.topology().keepers.nodes();
         let alive: Vec<NodeId> = keepers.filter(|node| cx.peers.is_working(*node)).collect();
-        let turn = cx.now.wall.0 / TURN.as_millis() as u64;
-        let place = turn.checked_rem(alive.len() as u64)?;
+        let place = turn(cx).checked_rem(alive.len() as u64)?;
         alive.get(place as usize).copied()
     }
 
@@ -208,6 +210,10 @@ impl Reconfigurer {
         let copied = self.copied.iter().filter(is_finished);
         copied.map(|(moving, _)| *moving).collect()
     }
+}
+
+fn turn(cx: &Context<'_>) -> u64 {
+    cx.now.wall.0 / TURN.as_millis() as u64
 }
 
 fn can_look(cx: &Context<'_>) -> bool {
