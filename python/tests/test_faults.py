@@ -138,9 +138,12 @@ def test_skewed_clocks_expire_values_early_and_a_large_step_is_reported() -> Non
         ):
             until(lambda: not cluster.run("status"))
         cluster.heal()
+        expires_at = time.monotonic() + 3.5
         db.put("k", "v", ttl=3.5)
         cluster.faults.clock("all", by=4)
-        assert db.get("k") is None
+        # A node's time is a median, which moves once it has sampled its peers again.
+        until(lambda: db.get("k") is None)
+        assert time.monotonic() < expires_at
         cluster.heal()
 
 

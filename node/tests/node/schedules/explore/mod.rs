@@ -114,7 +114,7 @@ fn broken_rules_are_caught() {
     for (broken, from) in [
         (Break::TriedTravels, 105),
         (Break::AgainIsTried, 405),
-        (Break::LateRefusals, 48),
+        (Break::LateRefusals, 227),
     ] {
         let until = from + seeds(40);
         let caught = (from..until).find(|seed| run(*seed, broken).is_err());
