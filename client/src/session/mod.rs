@@ -106,7 +106,7 @@ impl Session {
     }
 
     /// Generates an id for any node. It has the time of the node that was confirmed within `age`.
-    /// Otherwise, or if a node has refused an id since, it has that of the node heard last.
+    /// Otherwise, or if a node has refused an id since, it uses the latest reply's time.
     pub(crate) fn draw_confirmed(&mut self, age: Duration, now: Tick) -> Option<OpId> {
         let confirmed = self.confirmed_within(age, now).filter(|_| !self.is_doubted);
         self.draw(confirmed.map_or(NodeId(0), |_| self.confirmed_by), now)
