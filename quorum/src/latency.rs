@@ -18,18 +18,19 @@ impl Latency {
     /// The shortest wait before a read asks another replica (docs/protocol.md 2.8).
     pub const LEAST_HEDGE: Duration = Duration::from_millis(20);
 
-    /// Adds a measured round trip.
+    /// A longer round trip shows that one side was paused, which says nothing about the next one.
+    const LONGEST: Duration = Duration::from_secs(2);
+
+    /// Adds a measured round trip. It counts as 2 s at most.
     pub fn observe(&mut self, round_trip: Duration) {
+        let round_trip = round_trip.min(Self::LONGEST);
         if !std::mem::replace(&mut self.observed, true) {
             self.mean = round_trip;
             self.deviation = round_trip / 2;
             return;
         }
-        // Subtract a part of the old value before adding the same part of the new one: this neither
-        // overflows nor goes below zero.
-        self.deviation = (self.deviation - self.deviation / 4)
-            .saturating_add(self.mean.abs_diff(round_trip) / 4);
-        self.mean = (self.mean - self.mean / 8).saturating_add(round_trip / 8);
+        self.deviation = self.deviation - self.deviation / 4 + self.mean.abs_diff(round_trip) / 4;
+        self.mean = self.mean - self.mean / 8 + round_trip / 8;
     }
 
     /// The mean round trip. It is zero until one was observed, so that reads try an unknown
@@ -42,14 +43,13 @@ impl Latency {
     /// 95th percentiles of a normal and of an exponential distribution. It is zero until a round
     /// trip was observed.
     pub fn p95(&self) -> Duration {
-        self.mean
-            .saturating_add(self.deviation.saturating_mul(5) / 2)
+        self.mean + self.deviation * 5 / 2
     }
 
     /// How long a read waits for this replica before it asks another one too: three times
     /// [`p95`](Self::p95), at least 20 ms.
     pub fn hedge_after(&self) -> Duration {
-        self.p95().saturating_mul(3).max(Self::LEAST_HEDGE)
+        (self.p95() * 3).max(Self::LEAST_HEDGE)
     }
 }
 
@@ -96,6 +96,12 @@ mod tests {
             .filter(|micros| Duration::from_micros(*micros) > latency.p95())
             .count();
         assert!(above < 200, "{above} of 2000 above {:?}", latency.p95());
+    }
+
+    #[test]
+    fn a_pause_is_not_taken_for_distance() {
+        let paused = after([800; 100].into_iter().chain([150_000_000]));
+        assert!(paused.estimate() < Duration::from_millis(300), "{paused:?}");
     }
 
     #[test]

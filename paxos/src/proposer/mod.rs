@@ -1,6 +1,6 @@
 //! `Proposer`: the serial path of one key at one node (docs/protocol.md 1.5 to 2.1).
 //!
-//! This file has the operations that wait, and the rounds: ballots, answers, timeouts and back-off.
+//! This file has the operations that wait, and the rounds: ballots, answers and back-off.
 //! `deciding.rs` has the steps from the promises to the proposal, `fetching.rs` those that read
 //! missing parts of a record, and `committing.rs` those after the decision. `contending.rs` lets
 //! compare-and-sets take turns, and `fast.rs` has the fast round. What an operation does to a
@@ -16,6 +16,7 @@ mod item;
 mod state;
 #[cfg(test)]
 mod tests;
+mod timing;
 mod turns;
 mod waiting;
 
@@ -39,9 +40,6 @@ use crate::tally::{Tally, Vote};
 use self::item::Item;
 use self::state::{Commit, Next, State};
 use self::turns::Turns;
-
-/// How often the timeout of a round may double.
-const MAX_DOUBLINGS: u32 = 3;
 
 /// Decides the serial operations on one key: reads, writes and outcome queries.
 ///
@@ -224,17 +222,6 @@ impl Proposer {
         self.notifies = true;
     }
 
-    /// How long the present round waits for the answers that it needs.
-    fn round_timeout(&self) -> Duration {
-        let (quorum, farthest) = self.round_trips;
-        let usual = if matches!(self.state, State::Rest(_)) {
-            farthest
-        } else {
-            quorum
-        };
-        self.config.round_timeout.max(usual * 3)
-    }
-
     /// Takes an operation. `number` names it in [`Effect::Finish`], which comes exactly once.
     pub fn submit(&mut self, cx: &mut Context<'_>, number: u64, attempt: Attempt) {
         self.submit_with_slack(cx, number, attempt, Duration::ZERO);
@@ -265,6 +252,9 @@ impl Proposer {
         self.queue.insert(place, item);
         if is_due {
             self.begin(cx);
+        } else if !matches!(self.state, State::Rest(_)) {
+            // The round trips may have become shorter since the wait began.
+            self.timer = self.timer.min(self.round_ends_at(cx));
         }
     }
 
@@ -332,30 +322,6 @@ impl Proposer {
         }
     }
 
-    /// Call this when the time of [`poll_timeout`](Self::poll_timeout) has come. Earlier calls do
-    /// nothing.
-    pub fn handle_timeout(&mut self, cx: &mut Context<'_>) {
-        self.handle_turn_timeout(cx);
-        self.recheck(cx);
-        if self.round_timer().is_none_or(|at| cx.now.tick < at) {
-            return;
-        }
-        match self.state {
-            State::Rest(_) => self.stop_waiting(cx),
-            // Refusals have left no quorum, and the wait for the remaining answers is over.
-            State::Accept { .. } if !self.tally.is_possible(&self.quorums) => self.conclude(cx),
-            State::Prepare { .. } | State::Accept { .. } => self.retry_after_timeout(cx),
-            State::Guess { .. } | State::Fast(_) => self.fast_timeout(cx),
-            State::BackOff => self.prepare(cx),
-            State::Fetch { .. } => self.fetch_next(cx),
-        }
-    }
-
-    fn retry_after_timeout(&mut self, cx: &mut Context<'_>) {
-        self.timeouts = (self.timeouts + 1).min(MAX_DOUBLINGS);
-        self.prepare(cx);
-    }
-
     /// Returns the next effect, if there is one.
     pub fn poll_effect(&mut self) -> Option<Effect> {
         let undecided = self.queue.len() + self.batch.len() + self.winners.len();
@@ -373,20 +339,6 @@ impl Proposer {
             self.turns.shrink_to_fit();
         }
         effect
-    }
-
-    /// The time at which to call [`handle_timeout`](Self::handle_timeout), or `None` if the
-    /// proposer waits only for operations.
-    pub fn poll_timeout(&self) -> Option<Tick> {
-        let timers = self.round_timer().into_iter().chain(self.recheck_at());
-        timers.chain(self.turns.poll_timeout()).min()
-    }
-
-    fn round_timer(&self) -> Option<Tick> {
-        match self.state {
-            State::Rest(None) => None,
-            _ => Some(self.timer),
-        }
     }
 
     /// Whether the proposer has nothing to do. It is still worth keeping for a while: it may decide
@@ -586,7 +538,7 @@ impl Proposer {
             let items = self.batch.iter_mut();
             items.for_each(|item| item.round_trips += 1);
         }
-        self.timer = cx.now.tick + self.round_timeout() * (1 << self.timeouts);
+        self.timer = self.round_ends_at(cx);
     }
 
     fn send(&mut self, replica: usize, request: RegisterRequest) {

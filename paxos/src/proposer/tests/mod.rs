@@ -222,6 +222,28 @@ fn a_rejected_proposer_backs_off_and_goes_above() {
 }
 
 #[test]
+fn a_wait_shrinks_with_the_round_trips() {
+    let (stalled, usual) = (Duration::from_secs(20), Duration::from_millis(1));
+    for backs_off in [false, true] {
+        let mut script = Script::new(put());
+        script.proposer.set_round_trips(stalled, stalled);
+        let mut script = script.start();
+        if backs_off {
+            script.answer(0, Answer::Lost);
+            script.answer(1, Answer::Lost);
+            assert!(matches!(script.proposer.state, State::BackOff));
+        }
+        let soon = script.now.tick + Config::default().round_timeout;
+        assert!(script.proposer.poll_timeout() > Some(soon));
+        script.proposer.set_round_trips(usual, usual);
+        script.submit(1, put());
+        assert_eq!(script.proposer.poll_timeout(), Some(soon));
+        script.wait();
+        script.check_sent(is_prepare, &[0, 1, 2]);
+    }
+}
+
+#[test]
 fn too_few_replicas() {
     let mut script = Script::new(put()).start();
     script.answer(0, Answer::NotSent);
