@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dunlin_client::{Client, WriteId};
-use dunlin_protocol::{Action, Consistency, Level, OpId, Outcome, Status, Tick, Topology};
+use dunlin_protocol::{Action, Consistency, Level, Millis, OpId, Outcome, Status, Tick, Topology};
 
 use super::batch::{call_concurrently, call_many};
 use super::call::{Ended, call, failed};
@@ -45,6 +45,8 @@ pub(in crate::trial) struct User {
     unresolved: Vec<OpRecord>,
     /// Whether the cluster is healthy.
     is_demanding: bool,
+    /// The wrong time that all nodes had reached at the last answer, if they have adopted one.
+    told: Millis,
     random: Random,
 }
 
@@ -69,6 +71,7 @@ impl User {
             tap: tap.expect("the options were adjusted"),
             unresolved: Vec::new(),
             is_demanding: false,
+            told: Millis(0),
             random,
         }
     }
@@ -177,13 +180,27 @@ impl User {
         self.is_demanding && !(self.journal.plan.is_tight && is_overload)
     }
 
-    /// Whether the time of an id has not come at any node, in a cluster that has adopted a wrong
-    /// time. That runs slow, which a client cannot know if it has long heard from no node.
-    fn is_ahead(&self, id: OpId) -> bool {
-        let world = self.journal.net.world();
-        let is_before = |node| world.machine(node).time().is_some_and(|it| it < id.wall());
-        self.journal.facts.borrow().misled_at.is_some()
-            && world.members().into_iter().all(is_before)
+    /// Whether an id of the user had to fail, in a cluster that has adopted a wrong time. A client
+    /// that has long heard from no node cannot know that this time runs slow, or has jumped ahead.
+    /// It must learn of a jump from any answer, so this also notes the time of that.
+    fn is_mistimed(&mut self, id: OpId, outcome: &Outcome) -> bool {
+        let (world, facts) = (self.journal.net.world(), self.journal.facts.borrow());
+        let time = |node| world.machine(node).time();
+        let times = |_| Option::<Vec<Millis>>::from_iter(world.members().into_iter().map(time));
+        let Some(times) = facts.misled_at.and_then(times) else {
+            return false;
+        };
+        let (told, expiry) = (self.told, id.wall() + facts.op_lifetime);
+        let has_expired = outcome.status == Status::OutcomeUnknown
+            && outcome.message.contains(&Status::OpExpired.to_string());
+        if has_expired || is_acknowledged(outcome.status) {
+            self.told = times.iter().copied().min().unwrap_or(told);
+        }
+        if has_expired {
+            !id.is_zero() && told <= expiry && self.told > expiry
+        } else {
+            outcome.status == Status::Timeout && times.iter().all(|it| *it < id.wall())
+        }
     }
 
     /// Whether the replicas of its key allow the level of an operation (docs/protocol.md 2.10).
@@ -333,7 +350,7 @@ impl User {
             self.workload.learn(&intent, &outcome);
             let is_refused =
                 status == Status::InvalidLevel && !(was_allowed && self.is_allowed(&intent));
-            let is_early = status == Status::Timeout && self.is_ahead(own_id);
+            let is_mistimed = self.is_mistimed(own_id, &outcome);
             let op = OpRecord {
                 session: Some(self.session),
                 op_id: op_id.max(own_id),
@@ -342,7 +359,7 @@ impl User {
                 // Stamps run ahead of the time by some nanoseconds.
                 may_be_retried: (journal.net.world().ruled_out_at())
                     .is_some_and(|at| invoked <= at + Duration::from_millis(1)),
-                must_succeed: self.must_succeed(invoked, status) && !is_refused && !is_early,
+                must_succeed: self.must_succeed(invoked, status) && !is_refused && !is_mistimed,
                 ..self.op(intent, (invoked, journal.stamp()), outcome, was_outdated)
             };
             check_withdrawn(&journal, &op, heard.op_id);
