@@ -332,7 +332,11 @@ impl Cast {
             self.demand(Phase::Forget).await;
         }
         let ids = journal.ids.borrow().clone();
-        let mut left = tombstones::await_collection(&journal.net, &ids, journal.plan.grace).await;
+        let (grace, is_misled) = (
+            journal.plan.grace,
+            journal.facts.borrow().misled_at.is_some(),
+        );
+        let mut left = tombstones::await_collection(&journal.net, &ids, grace, is_misled).await;
         if left.is_none() && journal.plan.is_long {
             let mut keys = journal.facts.borrow().keys.clone();
             // An upload names its key for as long as its chunks stay (docs/protocol.md 2.9).

@@ -24,16 +24,19 @@ const ENTRIES_PER_MARKER: u64 = 256;
 const WRITTEN_WITHIN: Duration = Duration::from_secs(1);
 
 /// Lets the cluster rest until no member keeps anything of a key without a value, and all say so.
-/// Returns a violation if that takes too long.
+/// Returns a violation if that takes too long. If a node has used a wrong time (`is_misled`),
+/// tombstones may stay whose stamps lie beyond the end of the wait.
 pub(super) async fn await_collection(
     net: &Net,
     keyspaces: &[KeyspaceId],
     grace: Duration,
+    is_misled: bool,
 ) -> Option<String> {
     let (world, began) = (net.world(), net.elapsed());
+    let beyond = is_misled.then_some(grace * COLLECTED_WITHIN_GRACES);
     loop {
         let mut members = world.members().into_iter();
-        let left = members.find_map(|node| left_at(world, node, keyspaces))?;
+        let left = members.find_map(|node| left_at(world, node, keyspaces, beyond))?;
         let waited = net.elapsed() - began;
         if waited > grace * COLLECTED_WITHIN_GRACES {
             let how = format!("after {} s at rest, {left}", waited.as_secs());
@@ -43,16 +46,26 @@ pub(super) async fn await_collection(
     }
 }
 
-/// Says what a node's engine keeps of keys without a value, or else what its status shows.
-fn left_at(world: &World, node: usize, keyspaces: &[KeyspaceId]) -> Option<String> {
+/// Says what a node's engine keeps of keys without a value, or else what its status shows. It
+/// leaves out tombstones whose stamps are further ahead than `beyond`.
+fn left_at(
+    world: &World,
+    node: usize,
+    keyspaces: &[KeyspaceId],
+    beyond: Option<Duration>,
+) -> Option<String> {
     let probe = world.machine(node).probe()?;
     let (engine, now) = (probe.engine()?, EPOCH + world.now().since(Tick(0)));
-    let (mut keys, mut bytes, mut example) = (0, 0, None);
+    let horizon = beyond.and_then(|it| Some(world.machine(node).time()? + it));
+    let (mut keys, mut bytes, mut example, mut future) = (0, 0, None, 0);
     let mut count = |visited: &Visited<'_>| {
         let register = visited.entry.register;
         // A value with a time to live is about to become a tombstone.
         let is_permanent = !register.head().tombstone && !register.head().expires_at.is_some();
-        if !register.is_absent() && !is_permanent {
+        let is_future = horizon.is_some_and(|it| register.head().stamp.wall() > it);
+        if register.head().tombstone && is_future {
+            future += 1;
+        } else if !register.is_absent() && !is_permanent {
             let body = register.record.map_or(0, |held| held.place.frame_len());
             (keys, bytes) = (keys + 1, bytes + visited.key.len() + body as usize);
             example.get_or_insert_with(|| (visited.key.to_vec(), register));
@@ -78,7 +91,8 @@ fn left_at(world: &World, node: usize, keyspaces: &[KeyspaceId]) -> Option<Strin
     }
     let mut keyspaces = probe.repair_status()?.keyspaces;
     keyspaces.retain(|it| it.tombstones > 0);
-    (!keyspaces.is_empty()).then(|| format!("node {node} reports tombstones: {keyspaces:?}"))
+    let reported: u64 = keyspaces.iter().map(|it| it.tombstones).sum();
+    (reported > future).then(|| format!("node {node} reports tombstones: {keyspaces:?}"))
 }
 
 /// Returns a violation if a member's files have anything of these keys, although its engine has
