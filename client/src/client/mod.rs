@@ -295,7 +295,7 @@ impl Client {
     ///
     /// Returns a zero id if the cluster's time is not known yet. Use the id at once: nodes accept
     /// an id only within half a second of their own time. The cluster's time can jump while a
-    /// client is idle, so call [`confirm_time`](Self::confirm_time) first after a long pause.
+    /// client is idle, so call [`confirm_time`](Self::confirm_time) first if it has been.
     pub fn draw_op_id(&self) -> OpId {
         self.core.draw_op_id()
     }

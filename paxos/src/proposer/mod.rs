@@ -3,8 +3,8 @@
 //! This file has the operations that wait, and the rounds: ballots, answers and back-off.
 //! `deciding.rs` has the steps from the promises to the proposal, `fetching.rs` those that read
 //! missing parts of a record, and `committing.rs` those after the decision. `contending.rs` lets
-//! compare-and-sets take turns, and `fast.rs` has the fast round. What an operation does to a
-//! record is judged in [`judge`](crate::judge).
+//! compare-and-sets take turns, `fast.rs` has the fast round, and `timing.rs` the timeouts. What an
+//! operation does to a record is judged in [`judge`](crate::judge).
 
 mod committing;
 mod contending;
