@@ -58,7 +58,8 @@ pub(super) struct Journal {
     pub(super) spared: Cell<Option<(usize, &'static str)>>,
     /// When the last outage under auto-remove ended. It may outlast the faults of its round.
     pub(super) outage_ended_at: Cell<Tick>,
-    topology: RefCell<Arc<Topology>>,
+    /// The last topology that a running node knew.
+    pub(super) topology: RefCell<Arc<Topology>>,
     last: Cell<Tick>,
 }
 

@@ -14,6 +14,7 @@ impl Operator {
         let (journal, net) = (&self.journal, &self.journal.net);
         let (members, taken) = (self.world().members(), journal.stamp());
         let snapshots = Vec::from_iter(members.iter().map(|it| net.files(*it)));
+        let topology = journal.topology();
         let is_unrecorded = members
             .iter()
             .any(|it| self.world().machine(*it).program() < Version::WITNESSES);
@@ -32,6 +33,8 @@ impl Operator {
             net.replace_files(*node, files);
             net.restart(*node);
         }
+        // The next change may begin before a node runs, and must not count on what was undone.
+        journal.topology.replace(topology);
         let (time, mut facts) = (stopped..journal.stamp(), journal.facts.borrow_mut());
         let loss = Loss {
             time: time.clone(),
