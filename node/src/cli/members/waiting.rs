@@ -8,7 +8,7 @@ use dunlin_client::{Client, Health, NodeId};
 use dunlin_membership::system_awaits_witness;
 use dunlin_node::admin::{Moves, Obstacles};
 use dunlin_protocol::{KeyspaceId, Status, Topology, Version};
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 use crate::cli::cluster::ask_all;
 use crate::cli::failure::Failure;
@@ -20,6 +20,8 @@ use crate::cli::terminal::progress::Progress;
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// The nodes are asked for their state once in so many looks.
 const LOOKS: u32 = 25;
+/// For how long transient errors are retried.
+const PATIENCE: Duration = Duration::from_secs(60);
 
 /// Waits until no partition moves any more, and shows how many are left. If a node is named, waits
 /// only until it has left. Says what stands in the way, and fails if that takes an operator.
@@ -71,6 +73,21 @@ async fn wait_for(
     ended
 }
 
+/// Retries `ask` after transient errors. Rebalancing itself can make nodes slow or not ready.
+async fn retrying<T>(ask: impl AsyncFn() -> Result<T, Failure>) -> Result<T, Failure> {
+    let until = Instant::now() + PATIENCE;
+    loop {
+        match ask().await {
+            Err(it) if !it.status.is_transient() && it.status != Status::Connect => return Err(it),
+            Err(it) if Instant::now() >= until => {
+                return Err(it.advice("Only the wait has failed. `dunlin node wait` waits again."));
+            }
+            Err(_) => sleep(POLL_INTERVAL).await,
+            Ok(answer) => return Ok(answer),
+        }
+    }
+}
+
 async fn watch(
     common: &Common,
     client: &Client,
@@ -87,7 +104,8 @@ async fn watch(
             (_, Some(_)) => Moves::of(it).partitions == 0,
             _ => Moves::of(it).is_over && !(can_enlist && system_awaits_witness(it)),
         };
-        let topology = narrow(client.refresh_topology().await?, keyspace);
+        let topology = retrying(async || Ok(client.refresh_topology().await?)).await?;
+        let topology = narrow(topology, keyspace);
         if is_over(&topology) && is_over(&narrow(client.confirm_topology().await, keyspace)) {
             break;
         }
@@ -99,7 +117,7 @@ async fn watch(
         }
         left = moves.partitions;
         if look % LOOKS == 0 {
-            let statuses = ask_all(common, client).await?;
+            let statuses = retrying(async || ask_all(common, client).await).await?;
             let obstacles = Obstacles::of(&topology, |node| statuses.is_working(node)).lasting();
             can_enlist &= topology.staying().all(|it| statuses.is_working(it.id));
             let mut reasons = obstacles.sentences();

@@ -1,5 +1,9 @@
 //! Keyspaces from the command line.
 
+use std::io::{BufRead, BufReader};
+use std::process::Stdio;
+use std::time::Duration;
+
 use super::{Home, bytes};
 
 #[test]
@@ -186,4 +190,28 @@ fn a_scan_resumes_at_a_cursor_and_says_what_it_leaves_out() {
     let failed = home.dunlin(&format!("{} --timeout 2s", scan(0))).expect(5);
     let advice = format!("--cursor {}", behind(0));
     assert!(failed.err.contains(&advice), "{}", failed.err);
+}
+
+#[test]
+#[ignore = "long"]
+fn waiting_for_rebalancing_outlasts_a_short_outage() {
+    let home = Home::new();
+    let dev = home.dev(3);
+    home.dunlin("keyspace create logs --replicas 1").expect(0);
+    dev.pause(2);
+    home.await_status(|members| members[2]["alive"] == false);
+    home.dunlin("keyspace alter logs --replicas 3").expect(0);
+    let mut command = home.program();
+    command.args(["node", "wait", "--timeout", "1s"]);
+    command.stdout(Stdio::null()).stderr(Stdio::piped());
+    let mut waiting = command.spawn().expect("it starts");
+    let stderr = BufReader::new(waiting.stderr.take().expect("piped"));
+    let mut notes = stderr.lines().map_while(Result::ok);
+    assert!(notes.any(|it| it.contains("node 3 has to copy")));
+    (0..2).for_each(|node| dev.pause(node));
+    std::thread::sleep(Duration::from_secs(4));
+    (0..3).for_each(|node| dev.resume(node));
+    let rest = Vec::from_iter(notes);
+    assert!(waiting.wait().expect("it ends").success(), "{rest:?}");
+    dev.stop();
 }
