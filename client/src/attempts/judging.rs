@@ -4,12 +4,15 @@ use std::time::Duration;
 
 use dunlin_protocol::message::{ClientReply, ReplyBody};
 use dunlin_protocol::transaction::decided_by;
-use dunlin_protocol::{Counts, Millis, OpId, Outcome, Status, Tick, Times};
+use dunlin_protocol::{Action, Counts, Millis, Mutation, OpId, Outcome, Status, Tick, Times};
 
+use super::sending::SLOWEST_LINK;
 use super::{Attempts, Event, IdSource, Kind, Refresh};
 
 /// After this many refused operation ids, the coordinator generates the id.
 const MAX_REDRAWS: u32 = 2;
+/// The most time that replicas get to fetch chunks: half the default lifetime of an operation id.
+const LONGEST_FETCH: Duration = Duration::from_secs(60);
 
 /// Why a write with a [stale](is_stale) stamp is in doubt.
 pub(crate) const STALE_STAMP: &str =
@@ -82,7 +85,24 @@ impl Attempts {
             && is_stale(id, elapsed, reply.now)
     }
 
+    /// Extends the timeout once if replicas may lack chunks of the value. Each is at a quorum,
+    /// but a slow or restarted replica may still have to fetch most of them. Its refusal becomes a
+    /// timeout if another replica accepts or is silent.
+    fn allow_fetching(&mut self, outcome: &Outcome) {
+        if let Action::Write { mutation, .. } = &self.operation.action
+            && let Mutation::PutChunked { manifest, .. } = mutation
+            && matches!(outcome.status, Status::MissingChunks | Status::Timeout)
+            && self.timeout == self.given
+        {
+            let seconds = manifest.value_len() / u64::from(SLOWEST_LINK);
+            let more = Duration::from_secs(seconds).min(LONGEST_FETCH);
+            (self.timeout, self.deadline) =
+                (self.timeout.saturating_add(more), self.deadline + more);
+        }
+    }
+
     pub(super) fn judge(&mut self, now: Tick, outcome: Outcome) {
+        self.allow_fetching(&outcome);
         match outcome.status {
             // A transaction's id is in its key, so only its caller can replace it.
             Status::NotApplied | Status::Redraw | Status::OpExpired | Status::ClockSkew

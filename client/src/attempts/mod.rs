@@ -107,6 +107,8 @@ pub struct Attempts {
     floor: Stamp,
     timeout: Duration,
     deadline: Tick,
+    /// The caller's timeout. The other one is longer while replicas fetch chunks.
+    given: Duration,
     nodes: Vec<NodeId>,
     /// How many of them are in the client's region, or 0 if regions do not matter.
     near: usize,
@@ -225,6 +227,7 @@ impl Attempts {
             kind,
             timeout,
             deadline: now + timeout,
+            given: timeout,
             nodes,
             near: 0,
             may_hand_over: false,
@@ -338,6 +341,16 @@ impl Attempts {
     /// may have been used before.
     pub(crate) fn take_refusal(&mut self) -> Option<Box<Outcome>> {
         self.refused_with.take()
+    }
+
+    pub(crate) fn deadline(&self) -> Tick {
+        self.deadline
+    }
+
+    /// Returns whether a write is held up by a version that may be abandoned, which only a
+    /// confirmed time can show.
+    pub(crate) fn needs_confirmed_time(&self, session: &Session) -> bool {
+        self.current.is_none() && session.may_be_abandoned(self.floor)
     }
 
     /// Returns whether the operation has ended.

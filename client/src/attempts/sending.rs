@@ -62,6 +62,10 @@ impl Attempts {
             usual += 2 * quorum;
         }
         let mut attempt_timeout = SHORTEST.max(usual) * doubled + transfer;
+        if self.timeout > self.given {
+            // Only a new attempt asks a replica that has refused.
+            attempt_timeout = attempt_timeout.min(self.given);
+        }
         match self.kind {
             Kind::Write(IdSource::Coordinator) => {
                 Mark::CoordinatorDraws.meet();

@@ -168,7 +168,12 @@ impl Core {
                 };
             }
             let now = self.ticks.now();
-            let step = attempts.poll(now, &mut self.session());
+            let (step, needs_time) = {
+                let mut session = self.session();
+                let step = attempts.poll(now, &mut session);
+                (step, attempts.needs_confirmed_time(&session))
+            };
+            let deadline = attempts.deadline();
             match step {
                 Step::Done(mut outcome) => {
                     if let Some(slot) = slot {
@@ -219,6 +224,13 @@ impl Core {
                     has_sent |= !flights.sent.is_empty();
                     if !has_sent && !self.is_connected_to_any(attempts.nodes()) {
                         is_parked |= slot.take().map(gates::Slot::give_back).is_some();
+                    }
+                }
+                Step::Wait(until) if needs_time => {
+                    let confirming = crate::boxed(self.confirm_time());
+                    let time = tokio::time::timeout_at(self.ticks.instant(deadline), confirming);
+                    if !matches!(time.await, Ok(Ok(_))) {
+                        tokio::time::sleep_until(self.ticks.instant(until)).await;
                     }
                 }
                 Step::Wait(until) => match flights

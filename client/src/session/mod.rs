@@ -294,6 +294,11 @@ impl Session {
             })
     }
 
+    /// Whether [`is_abandoned`](Self::is_abandoned) lacks only a confirmed time.
+    pub(crate) fn may_be_abandoned(&self, version: Stamp) -> bool {
+        self.seen < version && version <= self.dropped && self.confirmed.is_none()
+    }
+
     /// Returns how long a write through `node` has to wait before its id can exceed `floor`. A
     /// session token may come from anywhere, and must not push the clocks ahead: values and locks
     /// would expire early.

@@ -6,11 +6,13 @@ use std::pin::Pin;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use dunlin_client::{Attributes, Client, Error, Level, Options, Setting, Settled, Status};
+use dunlin_client::{
+    Attributes, Client, Consistency, Error, Level, Options, Setting, Settled, Status,
+};
 use dunlin_sim::history::Session;
 use dunlin_sim::invariants::Linearizable;
-use dunlin_sim::{Cluster, Faults, History, Local, Net, Result};
-use tokio::io::{AsyncRead, AsyncReadExt, ReadBuf};
+use dunlin_sim::{Cluster, Fault, Faults, History, Local, Net, Result};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt, ReadBuf};
 
 /// The length of the chunks in these tests.
 const CHUNK: usize = 1 << 10;
@@ -356,4 +358,38 @@ fn records_of_the_cluster_may_be_longer_than_the_chunks_of_their_client() {
         assert_eq!(client.get(key).await?.expect("it was stored").value, record);
         Ok(())
     });
+}
+
+#[test]
+fn a_put_waits_for_a_replica_that_fetches_its_chunks() {
+    for (level, hangs) in [
+        (Level::Quorum, false),
+        (Level::Serial, false),
+        (Level::Quorum, true),
+    ] {
+        Cluster::new(3).steady().seeds(0..1).run(async move |net| {
+            let (client, second) = (net.client().await?, Duration::from_secs(1));
+            let (mut sink, source) = tokio::io::duplex(1 << 20);
+            net.crash(3);
+            let feeding = async {
+                sink.write_all(&value(24 << 20)).await.expect("it is read");
+                net.sleep(5 * second).await;
+                net.limit_throughput(4 << 20);
+                net.restart(3);
+                net.sleep(2 * second).await;
+                match hangs {
+                    true => net.inject(Fault::slow_disk(2, 100 * second).lasting(100 * second)),
+                    false => net.crash(2),
+                }
+                drop(sink);
+                net.elapsed()
+            };
+            let put = client.put_stream("k", source);
+            let put = put.consistency(Consistency::from(level));
+            let (stored, fed) = tokio::join!(put.timeout(5 * second).into_future(), feeding);
+            stored.map_err(|it| it.reason)?;
+            assert!(net.elapsed() > fed + 5 * second, "node 3 had the chunks");
+            Ok(())
+        });
+    }
 }

@@ -260,3 +260,35 @@ fn a_session_remembers_what_it_has_scanned() {
         Ok(())
     });
 }
+
+#[test]
+fn a_client_that_only_writes_notices_that_a_wrong_time_was_undone() {
+    for (millis, is_batch) in [(3_600_000, false), (3_600_000, true), (100_000, false)] {
+        Cluster::new(3).steady().seeds(0..1).run(async move |net| {
+            let client = net.client().await?;
+            let snapshots = [1, 2, 3].map(|node| (node, net.files(node)));
+            for node in 1..=3 {
+                net.crash(node);
+                net.inject(Fault::clock(node, millis).lasting(20 * SECOND));
+            }
+            (1..=3).for_each(|node| net.restart(node));
+            net.sleep(15 * SECOND).await;
+            client.get("k").await?;
+            let ahead = client.put("k", 1).await?.version;
+            (1..=3).for_each(|node| net.crash(node));
+            net.sleep(10 * SECOND).await;
+            for (node, files) in &snapshots {
+                net.replace_files(*node, files);
+                net.restart(*node);
+            }
+            net.sleep(15 * SECOND).await;
+            let write = client.put("k", 2).timeout(100 * SECOND);
+            let written = match is_batch {
+                true => client.write_many([write]).await.remove(0)?,
+                false => write.await?,
+            };
+            assert!(written.version < ahead);
+            Ok(())
+        });
+    }
+}

@@ -275,16 +275,16 @@ impl ChunkFetcher {
     }
 }
 
-/// Returns the other live replicas of a partition, the nearest one last.
+/// Returns the other live replicas of a partition: the nearest one last, and stuck ones first.
 fn others(keyspace: KeyspaceId, partition: PartitionId, cx: &Context<'_>) -> Vec<NodeId> {
     let Some(list) = cx.placement.preference_list(keyspace, partition) else {
         return Vec::new();
     };
     let nodes = cx.peers.order(list).into_iter().rev();
     let nodes = nodes.map(|replica| list.nodes[replica]);
-    nodes
-        .filter(|node| *node != cx.me && cx.peers.is_alive(*node))
-        .collect()
+    let mut live = Vec::from_iter(nodes.filter(|node| *node != cx.me && cx.peers.is_alive(*node)));
+    live.sort_by_key(|node| cx.peers.is_working(*node));
+    live
 }
 
 impl Job for ChunkFetcher {
