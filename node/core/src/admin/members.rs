@@ -119,11 +119,15 @@ pub async fn await_topology<T>(
 ) -> Result<(T, Arc<Topology>), AdminError> {
     let until = Instant::now() + timeout;
     loop {
-        let topology = client.refresh_topology().await?;
+        let is_late = || Instant::now() >= until;
+        let topology = match client.refresh_topology().await {
+            Err(error) if error.status().is_transient() && !is_late() => client.topology(),
+            refreshed => refreshed?,
+        };
         if let Some(found) = find(&topology) {
             return Ok((found, topology));
         }
-        if Instant::now() >= until {
+        if is_late() {
             let message = "the change is decided, but no node that answers knows of it yet: `dunlin status` will show it";
             return Err(AdminError::Unfinished(message.to_owned()));
         }

@@ -9,7 +9,7 @@ use dunlin_protocol::phrase::STOP_NODE;
 use dunlin_protocol::{Change, Epoch, Replicas, Status, Topology, Version};
 use tokio::time::{Instant, sleep};
 
-use super::members::{CHANGE_TIMEOUT, POLL_INTERVAL};
+use super::members::{CHANGE_TIMEOUT, POLL_INTERVAL, await_topology};
 use super::survey::Survey;
 pub use super::survey::Undecided;
 use super::{AdminError, Statuses};
@@ -385,7 +385,10 @@ pub(super) async fn give_up_nodes(
             return Err(error.into());
         }
     }
-    await_epoch(client, epoch).await?;
+    await_topology(client, CHANGE_TIMEOUT, |it| {
+        (it.epoch > epoch).then_some(())
+    })
+    .await?;
     Ok(client.topology())
 }
 
@@ -463,17 +466,4 @@ async fn give_up_damage(client: &Client, node: NodeId, least: Epoch) -> Result<(
             ended => return Ok(ended?),
         }
     }
-}
-
-/// Waits until a topology after this epoch is known.
-async fn await_epoch(client: &Client, epoch: Epoch) -> Result<(), AdminError> {
-    let until = Instant::now() + CHANGE_TIMEOUT;
-    while client.refresh_topology().await?.epoch <= epoch {
-        if Instant::now() >= until {
-            let message = "the change is decided, but no node that answers knows of it yet";
-            return Err(AdminError::Unfinished(message.to_owned()));
-        }
-        sleep(POLL_INTERVAL).await;
-    }
-    Ok(())
 }

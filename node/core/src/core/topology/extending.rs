@@ -11,7 +11,7 @@ use dunlin_protocol::{Epoch, Extended, Extension, Outcome, Status, Topology, Ver
 pub(super) fn own_extension(placement: &Placement) -> Result<&Extension, Outcome> {
     let why = || {
         format!(
-            "this new node has not got the topology from another member yet: try again, {STOP_NODE}"
+            "this new node has not got the topology from another member yet: try again, {STOP_NODE}. If all other members are lost, restore a backup"
         )
     };
     let extension = placement.extension();
