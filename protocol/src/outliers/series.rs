@@ -139,14 +139,18 @@ impl Series {
                 self.release(now);
             }
         }
-        let fading = idle.div_duration_f64(MEMORY).min(0.25);
-        self.slack = excused.max(self.slack.mul_f64(1.0 - fading));
+        let fading = || idle.div_duration_f64(MEMORY).min(0.25);
+        // `mul_f64` is slow, and most answers are like the last one.
+        self.slack = match self.slack {
+            slack if slack <= excused => excused,
+            slack => excused.max(slack.mul_f64(1.0 - fading())),
+        };
         if self.state == State::Well {
             // One very late answer must not pass for the usual.
             let sample = net.min(limit);
             self.usual = Some(match self.usual {
-                Some(usual) if sample > usual => usual + (sample - usual) / 8,
-                Some(usual) => usual.saturating_sub((usual - sample).mul_f64(fading)),
+                Some(usual) if sample >= usual => usual + (sample - usual) / 8,
+                Some(usual) => usual.saturating_sub((usual - sample).mul_f64(fading())),
                 None => sample,
             });
         }

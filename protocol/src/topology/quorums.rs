@@ -247,7 +247,7 @@ impl Quorums {
 
     /// Whether `set` is enough for a level, where each key has this number of replicas.
     pub fn meets(&self, level: Level, replicas: usize, set: ReplicaSet) -> bool {
-        let missing = self.all().without(set).len();
+        let missing = || self.all().without(set).len();
         match level {
             Level::Count(n) => {
                 let count = usize::from(n.get());
@@ -265,10 +265,10 @@ impl Quorums {
                 self.is_quorum(set)
                     && self.has(set, count)
                     && count <= replicas
-                    && (count == majority || missing <= replicas - count)
+                    && (count == majority || missing() <= replicas - count)
             }
             Level::Quorum | Level::Serial => self.is_quorum(set),
-            Level::All => self.is_quorum(set) && missing == 0,
+            Level::All => self.is_quorum(set) && missing() == 0,
         }
     }
 

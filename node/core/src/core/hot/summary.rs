@@ -37,9 +37,10 @@ impl<T: PartialEq> Summary<T> {
 
     /// Adds a sample. If the summary is full, a new item replaces the one of the lowest rank.
     pub(super) fn add(&mut self, item: T, tag: u16, usage: Usage, capacity: usize) {
-        if self.tags.contains(&tag)
-            && let Some(entry) = self.entries.iter_mut().find(|it| it.item == item)
-        {
+        // One run of tags is compared with a few vector instructions.
+        let runs = self.tags.chunks(32).zip(self.entries.chunks_mut(32));
+        let mut likely = runs.filter(|(tags, _)| tags.contains(&tag));
+        if let Some(entry) = likely.find_map(|(_, run)| run.iter_mut().find(|it| it.item == item)) {
             entry.usage += usage;
             entry.samples = entry.samples.saturating_add(1);
             entry.rank += usage.requests();
