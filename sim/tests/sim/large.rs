@@ -377,9 +377,10 @@ fn a_put_waits_for_a_replica_that_fetches_its_chunks() {
                 net.limit_throughput(4 << 20);
                 net.restart(3);
                 net.sleep(2 * second).await;
-                match hangs {
-                    true => net.inject(Fault::slow_disk(2, 100 * second).lasting(100 * second)),
-                    false => net.crash(2),
+                if hangs {
+                    net.inject(Fault::slow_disk(2, 100 * second).lasting(100 * second));
+                } else {
+                    net.crash(2);
                 }
                 drop(sink);
                 net.elapsed()

@@ -283,9 +283,10 @@ fn a_client_that_only_writes_notices_that_a_wrong_time_was_undone() {
             }
             net.sleep(15 * SECOND).await;
             let write = client.put("k", 2).timeout(100 * SECOND);
-            let written = match is_batch {
-                true => client.write_many([write]).await.remove(0)?,
-                false => write.await?,
+            let written = if is_batch {
+                client.write_many([write]).await.remove(0)?
+            } else {
+                write.await?
             };
             assert!(written.version < ahead);
             Ok(())

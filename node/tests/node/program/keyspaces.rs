@@ -209,6 +209,7 @@ fn waiting_for_rebalancing_outlasts_a_short_outage() {
     let mut notes = stderr.lines().map_while(Result::ok);
     assert!(notes.any(|it| it.contains("node 3 has to copy")));
     (0..2).for_each(|node| dev.pause(node));
+    #[expect(clippy::disallowed_methods, reason = "the outage outlasts the timeout")]
     std::thread::sleep(Duration::from_secs(4));
     (0..3).for_each(|node| dev.resume(node));
     let rest = Vec::from_iter(notes);
