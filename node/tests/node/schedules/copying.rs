@@ -294,12 +294,8 @@ fn reads_do_without_a_replica_that_still_copies() {
     assert_eq!((value(&found), writes.get()), (Some(&b"1"[..]), 0));
 }
 
-/// Both old replicas are busy for a long time, and then they take turns.
-#[test]
-fn copy_ends_although_one_replica_is_always_busy() {
-    let mut net = Net::new(3);
-    let written = net.operate(0, put("k", "1", Level::All));
-    assert_eq!(written.status, Status::Ok, "{}", written.message);
+/// Holds all requests for pages, and collects them.
+fn hold_pages(net: &mut Net) -> Rc<RefCell<Vec<Message>>> {
     let pages = Rc::new(RefCell::new(Vec::new()));
     let held = pages.clone();
     net.hold(move |m| {
@@ -307,25 +303,64 @@ fn copy_ends_although_one_replica_is_always_busy() {
         held.borrow_mut().extend(is_page.then(|| m.clone()));
         is_page
     });
+    pages
+}
+
+fn refuse(net: &mut Net, requests: Vec<Message>, status: Status) {
+    for Message { from, to, body } in requests {
+        let (Body::Request(id, _) | Body::Reply(id, _)) = body;
+        let reply = PeerReply {
+            now: net.wall(),
+            epoch: Epoch(1),
+            body: PeerReplyBody::Refused {
+                status,
+                message: String::new(),
+                seen: Stamp::ZERO,
+            },
+        };
+        let (from, to, body) = (to, from, Body::Reply(id, reply));
+        net.deliver(Message { from, to, body });
+    }
+}
+
+#[test]
+fn failing_copies_do_not_flood_the_healthy_replica() {
+    let mut net = Net::new(3);
+    for key in (0..400).map(|i| format!("k{i}")) {
+        let written = net.operate(0, put(&key, "1", Level::All));
+        assert_eq!(written.status, Status::Ok, "{}", written.message);
+    }
+    let pages = hold_pages(&mut net);
+    let new = net.join(0, Some(2));
+    net.await_share(new, new);
+    let mut asked = 0;
+    for step in 0..400 {
+        net.pass(100);
+        let (served, refused): (Vec<_>, Vec<_>) = pages.take().into_iter().partition(|m| m.to == 0);
+        if step >= 200 {
+            asked += served.iter().filter(|m| m.from == new).count();
+        }
+        refuse(&mut net, refused, Status::Suspect);
+        served.into_iter().for_each(|it| net.deliver(it));
+    }
+    assert!((200..=400).contains(&asked), "{asked} pages in 20 s");
+    net.let_go();
+    net.settle(new);
+}
+
+/// Both old replicas are busy for a long time, and then they take turns.
+#[test]
+fn copy_ends_although_one_replica_is_always_busy() {
+    let mut net = Net::new(3);
+    let written = net.operate(0, put("k", "1", Level::All));
+    assert_eq!(written.status, Status::Ok, "{}", written.message);
+    let pages = hold_pages(&mut net);
     let new = net.join(0, Some(2));
     for second in 0..90 {
         net.pass_seconds(1);
         let is_busy = |m: &Message| second < 20 || m.to == second % 2;
         let (refused, served): (Vec<_>, Vec<_>) = pages.take().into_iter().partition(is_busy);
-        for Message { from, to, body } in refused {
-            let (Body::Request(id, _) | Body::Reply(id, _)) = body;
-            let reply = PeerReply {
-                now: net.wall(),
-                epoch: Epoch(1),
-                body: PeerReplyBody::Refused {
-                    status: Status::Overloaded,
-                    message: String::new(),
-                    seen: Stamp::ZERO,
-                },
-            };
-            let (from, to, body) = (to, from, Body::Reply(id, reply));
-            net.deliver(Message { from, to, body });
-        }
+        refuse(&mut net, refused, Status::Overloaded);
         net.queue.extend(served);
         net.run();
     }

@@ -80,8 +80,11 @@ impl Transfers {
                 flight.paused.clear();
                 self.queue.forget(number, cx.throttle);
                 self.settling.retain(|_, (copy, _)| *copy != number);
+                // Each retry makes the healthy replicas read, and fails before they answer. So
+                // only a limit on the rate keeps many failing copies from saturating their disks.
+                let backoff = BACKOFF * (1 + self.failed.len() / MAX_COPIES) as u32;
                 self.failed.insert(number);
-                self.set_copy_timer(number, cx.now.tick + BACKOFF, cx);
+                self.set_copy_timer(number, cx.now.tick + backoff, cx);
             }
         }
     }
