@@ -85,7 +85,7 @@ impl Attempts {
             && is_stale(id, elapsed, reply.now)
     }
 
-    /// Extends the timeout once if replicas may lack chunks of the value. Each is at a quorum,
+    /// Extends the timeout once if replicas may lack chunks. Each chunk is at a quorum,
     /// but a slow or restarted replica may still have to fetch most of them. Its refusal becomes a
     /// timeout if another replica accepts or is silent.
     fn allow_fetching(&mut self, outcome: &Outcome) {

@@ -107,7 +107,7 @@ pub struct Attempts {
     floor: Stamp,
     timeout: Duration,
     deadline: Tick,
-    /// The caller's timeout. The other one is longer while replicas fetch chunks.
+    /// The caller's timeout. `timeout` exceeds it once it is extended for chunk fetches.
     given: Duration,
     nodes: Vec<NodeId>,
     /// How many of them are in the client's region, or 0 if regions do not matter.

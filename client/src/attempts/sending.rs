@@ -63,7 +63,7 @@ impl Attempts {
         }
         let mut attempt_timeout = SHORTEST.max(usual) * doubled + transfer;
         if self.timeout > self.given {
-            // Only a new attempt asks a replica that has refused.
+            // A replica that lacked chunks is asked again only by the next attempt.
             attempt_timeout = attempt_timeout.min(self.given);
         }
         match self.kind {

@@ -129,7 +129,7 @@ impl<'a> PutStream<'a> {
 
     /// Sets the time limit for each time in which no data gets through, and for the write that
     /// makes the value visible. The time in which the source has nothing does not count. If
-    /// replicas still have to fetch chunks, that write gets 1 s more per MiB, up to a minute.
+    /// replicas lack chunks or answer too late, that write gets 1 s more per MiB, up to a minute.
     pub fn timeout(mut self, timeout: Duration) -> Self {
         self.write = self.write.timeout(timeout);
         self
