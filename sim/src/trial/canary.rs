@@ -64,6 +64,7 @@ pub(super) fn needs(canary: Canary) -> &'static [Part] {
         Canary::LocalQuorumIsOne => &[Part::Plain, Part::Partitions, Part::Homes],
         Canary::BatchIgnoresStamps => &[Part::Plain, Part::Partitions, Part::Batches],
         Canary::ReaderTrustsHistory => &[Part::Plain, Part::Watches, Part::Rollback],
+        Canary::ChunksStayRotten => &[Part::LargeValues, Part::Rot],
         Canary::RedisIgnoresVersion => &[Part::Redis],
         Canary::RemovalTrustsOneView => &[Part::AutoRemove],
         _ => &[],
