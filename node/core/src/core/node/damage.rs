@@ -71,6 +71,8 @@ impl Node {
                 let end = self.replica.engine().end();
                 for unit in &units {
                     self.replica.watchers.note_salvage(*unit, end);
+                    // Dropping a Commit uncovers its proposal, which must hold back the next cut.
+                    self.replica.pendings.doubt(*unit);
                 }
                 self.healing.salvage.take(units);
             }

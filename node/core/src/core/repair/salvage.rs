@@ -61,7 +61,6 @@ impl Salvage {
                 // Every read of a damaged record renews the suspicion, until the record is dropped.
                 units.extend(is_marked.then_some(*unit));
             } else if !is_marked {
-                replica.pendings.doubt(*unit);
                 replica.audit.start_over();
                 return false;
             } else if !*is_done {
