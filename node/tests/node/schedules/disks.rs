@@ -1,6 +1,5 @@
 //! Disks that fail for a moment or rot, on one replica or on all at once.
 
-use dunlin_node::Input;
 use dunlin_protocol::message::{Health, PeerRequest, RepairStatus};
 use dunlin_protocol::{Change, KeyspaceId, Level, Millis, NodeId, Status, register};
 use dunlin_storage::{KeyRef, MemoryDisk};
@@ -394,64 +393,6 @@ fn damage_that_cannot_heal_does_not_restart_the_healing_of_other_keyspaces() {
     accept_damage(&mut net, node);
     let found = net.operate(0, within(single, read("k", Level::One)));
     assert_eq!(found.status, Status::NotFound);
-}
-
-/// A proposal and its Commit are in different tables, and the later table rots.
-#[test]
-fn a_proposal_that_a_salvage_uncovers_holds_back_the_watermarks() {
-    let mut net = cluster();
-    let single = net.create_keyspace("single", 1);
-    let topology = net.nodes[0].placement().topology().clone();
-    let key = KeyRef {
-        partition: topology.partition_of(single, b"k"),
-        keyspace: single,
-        key: b"k",
-    };
-    let replicas = topology.replicas(single, key.partition).expect("placed");
-    let node = replicas.nodes().next().expect("one").0 as usize - 1;
-    let held = |net: &Net| net.engines[node].entry(key).expect("reads").register;
-    // A salvage ends with a flush.
-    let flush = |net: &Net| {
-        net.engines[node].write_pending().expect("writes");
-        assert!(net.engines[node].salvage(&[]).expect("flushes"));
-    };
-    write(&mut net, node, within(single, put("k", "1", Level::Serial)));
-    net.pass_seconds(2);
-    net.stalled[node] = true;
-    let request = net.ask(node, within(single, put("k", "2", Level::Serial)));
-    assert!(held(&net).pending.is_some());
-    flush(&net);
-    net.input(node, Input::Durable);
-    net.resume(node);
-    assert_eq!(net.wait_for(request).status, Status::Ok);
-    let acknowledged = net.wall().0;
-    net.pass_seconds(2);
-    assert!(held(&net).pending.is_none());
-    flush(&net);
-    let tables = net.disks[node].names().into_iter();
-    let newest = tables.filter(|it| it.ends_with(".tbl")).max();
-    net.disks[node].flip_bit(&newest.expect("a table"), 80);
-    while !net.engines[node].scrub(1 << 20).expect("reads").ended {}
-    net.pass_seconds(25);
-    let (gone, epoch) = (Vec::new(), net.nodes[node].placement().epoch());
-    net.decide(node, Change::Recover { gone, epoch });
-    let (mut was_uncovered, mut claims) = (false, false);
-    for _ in 0..200 {
-        net.pass(100);
-        // This raises the watermarks between two rounds.
-        net.reconnect();
-        let status = net.nodes[node].repair_status(net.now(node));
-        let progress = status.keyspaces.iter().find(|it| it.keyspace == single);
-        let lag = progress.and_then(|it| it.fresh_millis);
-        claims = lag.is_some_and(|lag| net.wall().0 - lag > acknowledged);
-        let entry = net.engines[node].entry(key);
-        let is_pending = entry.is_ok_and(|it| it.register.pending.is_some());
-        assert!(!(claims && is_pending));
-        was_uncovered |= is_pending;
-    }
-    assert!(was_uncovered && claims);
-    let found = net.operate(node, within(single, read("k", Level::One)));
-    assert_eq!(value(&found), Some(&b"2"[..]));
 }
 
 #[test]

@@ -41,6 +41,7 @@ mod recovery;
 mod regions;
 mod renaming;
 mod rumours;
+mod salvaging;
 mod scans;
 mod sharing;
 mod slow;

@@ -71,8 +71,11 @@ impl Node {
                 let end = self.replica.engine().end();
                 for unit in &units {
                     self.replica.watchers.note_salvage(*unit, end);
-                    // Dropping a Commit uncovers its proposal, which must hold back the next cut.
+                    // A lost Commit uncovers its proposal, which holds back cuts and watermarks.
                     self.replica.pendings.doubt(*unit);
+                }
+                if !units.is_empty() {
+                    self.machines.jobs.catch_up.doubt_own();
                 }
                 self.healing.salvage.take(units);
             }

@@ -134,6 +134,7 @@ impl Healing {
         reports.sort_unstable();
         reports.dedup();
         let whole = self.end_suspicions(gossip, replica);
+        self.salvage.repeat(&whole);
         self.forget_given_up(gossip, replica);
         let stale = gossip.holdings().stale().iter().copied();
         let is_full = replica.engine().is_disk_full();

@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use dunlin_protocol::message::Unit;
-use dunlin_protocol::{Epoch, Millis, Moving, Version};
+use dunlin_protocol::{Epoch, Millis, Moving, PartitionId, Version};
 
 use crate::core::gossip::Gossip;
 use crate::core::holdings::Holdings;
@@ -16,7 +16,8 @@ use crate::core::replica::{Inspection, Replica, Work};
 pub(crate) struct Salvage {
     /// The epoch in which each one began, and whether the engine is done with it.
     units: BTreeMap<Unit, (Epoch, bool)>,
-    is_running: bool,
+    /// While the engine works: those for which its result will count.
+    running: Option<BTreeSet<Unit>>,
 }
 
 impl Salvage {
@@ -47,7 +48,7 @@ impl Salvage {
         gossip: &mut Gossip,
         replica: &mut Replica,
     ) -> Vec<Moving> {
-        if self.units.is_empty() || self.is_running {
+        if self.units.is_empty() || self.running.is_some() {
             return Vec::new();
         }
         let mut unfit = BTreeSet::new();
@@ -72,8 +73,9 @@ impl Salvage {
             true
         });
         if !units.is_empty() {
+            let running = BTreeSet::from_iter(units.iter().copied());
             let work = Inspection::Salvage { units, wall };
-            self.is_running = replica.defer(Work::Inspect(work)).is_ok();
+            self.running = replica.defer(Work::Inspect(work)).ok().map(|_| running);
         } else if cleared != **gossip.holdings() {
             gossip.topologies.hold(cleared);
         }
@@ -82,9 +84,22 @@ impl Salvage {
 
     /// Takes the replicas that the engine is done with.
     pub(crate) fn take(&mut self, done: Vec<Unit>) {
-        self.is_running = false;
-        for unit in done {
+        let running = self.running.take().unwrap_or_default();
+        for unit in done.into_iter().filter(|it| running.contains(it)) {
             self.units.entry(unit).and_modify(|it| it.1 = true);
+        }
+    }
+
+    /// Salvages these sorted partitions again. Their suspicion is about to end, and its damage may
+    /// be newer than the last salvage.
+    pub(super) fn repeat(&mut self, partitions: &[PartitionId]) {
+        for (unit, (_, is_done)) in &mut self.units {
+            if partitions.binary_search(&unit.partition).is_ok() {
+                *is_done = false;
+                if let Some(running) = &mut self.running {
+                    running.remove(unit);
+                }
+            }
         }
     }
 }

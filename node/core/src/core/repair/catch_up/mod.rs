@@ -250,6 +250,12 @@ impl CatchUp {
         }
     }
 
+    /// Forgets up to when this node's proposals are settled, because old ones may have reappeared.
+    pub(crate) fn doubt_own(&mut self) {
+        self.own.1 = None;
+        self.granted.retain(|(_, it)| !matches!(it, Grant::Own(..)));
+    }
+
     /// Notes that somebody has asked for the watermarks.
     pub(crate) fn expedite(&mut self) {
         self.is_urgent = true;
