@@ -51,6 +51,8 @@ struct State {
     open: VecDeque<Arc<File>>,
     /// Removed files that are no longer held, and wait to be deleted.
     gone: Vec<String>,
+    /// Files that were not held when they were removed, and are being deleted.
+    deleting: Vec<String>,
     /// Held files of which a read has failed.
     failed: BTreeMap<String, FailedRead>,
 }
@@ -209,7 +211,12 @@ impl Shared {
     /// Holds a file before it is opened, so that it is not deleted while it is closed.
     fn hold(self: &Arc<Self>, name: &str) -> io::Result<Holder> {
         let mut state = self.lock();
-        if state.gone.iter().any(|gone| gone == name) {
+        if state
+            .gone
+            .iter()
+            .chain(&state.deleting)
+            .any(|it| it == name)
+        {
             return Err(io::ErrorKind::NotFound.into());
         }
         let held = state.held.entry(name.to_owned()).or_insert_with(|| Held {
@@ -403,11 +410,16 @@ impl Disk for OpenFiles {
     }
 
     fn remove(&self, name: &str) -> io::Result<()> {
-        if let Some(held) = self.0.lock().held.get_mut(name) {
+        let mut state = self.0.lock();
+        if let Some(held) = state.held.get_mut(name) {
             held.is_removed = true;
             return Ok(());
         }
-        self.0.disk.remove(name)
+        state.deleting.push(name.to_owned());
+        drop(state);
+        let removed = self.0.disk.remove(name);
+        self.0.lock().deleting.retain(|other| other != name);
+        removed
     }
 
     fn list(&self, dir: &str) -> io::Result<Vec<String>> {

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Barrier, Mutex};
 use std::thread;
 
 use dunlin_protocol::register::Change;
@@ -185,6 +185,58 @@ fn a_check_passes_whatever_happens_in_the_middle_of_it() {
         merges > 40 && collected > 40 && items > 4000 && staged > 40,
         "{merges} {collected} {items} {staged}"
     );
+}
+
+/// A check reads the manifest. The engine then begins to delete a segment, and the deletion takes
+/// effect only after the check has opened all segments.
+#[test]
+fn a_check_passes_if_it_opens_a_segment_during_its_deletion() {
+    let (stage, turn) = (Arc::new(AtomicU64::new(0)), Arc::new(Barrier::new(2)));
+    let disk = {
+        let (stage, turn) = (stage.clone(), turn.clone());
+        Intercepted::new(MemoryDisk::new(), move |call, name| {
+            let is_due = match stage.load(Ordering::Acquire) {
+                1 => call == Call::Open && name == "SYNCED",
+                2 => call == Call::Remove && name.starts_with("segments/"),
+                3 => call == Call::Open && name.starts_with("tables/"),
+                _ => false,
+            };
+            if is_due {
+                stage.fetch_add(1, Ordering::AcqRel);
+                // The other thread runs between these.
+                turn.wait();
+                turn.wait();
+            }
+            Ok(())
+        })
+    };
+    // Without collections, nothing holds a segment that is deleted.
+    let options = Options {
+        garbage_percent: 100,
+        ..TINY
+    };
+    let engine = Engine::open(Arc::new(disk), options).expect("opens").0;
+    let mut n = 0;
+    let mut write_all = || {
+        for name in 0..200 {
+            n += 1;
+            store(&engine, key(1, &[name]), &record(n, [1; 200])).expect("stores");
+            flush(&engine);
+            maintain(&engine);
+        }
+    };
+    write_all();
+    stage.store(1, Ordering::Release);
+    dunlin_tidy::deadline();
+    thread::scope(|scope| {
+        scope.spawn(|| {
+            turn.wait();
+            write_all();
+            turn.wait();
+        });
+        assert_eq!(engine.verify().expect("reads").damaged, []);
+    });
+    assert_eq!(stage.load(Ordering::Acquire), 4);
 }
 
 /// Ends the other threads, even if this one fails.
