@@ -20,7 +20,7 @@ import growth
 from cassandra import VERSION, Cassandra
 from dunlin_dev import Cluster
 from peers import Etcd, version
-from plan import KEYS, Figures, Plan, ratio, row
+from plan import KEYS, Figures, Plan, cells, ratio, row
 
 CLIENTS = 128
 VALUE_BYTES = 1_000
@@ -268,7 +268,8 @@ def maps(plan: Plan) -> Figures:
 
         def measure(name: str, goal: str, *words: str) -> str:
             both = partial(rate, *words, "--maps"), partial(rate, *words)
-            return f"{plan.in_turns(name, *both)} {goal} |"
+            line = plan.in_turns(name, *both)
+            return f"{line} {goal}{', missed' if float(cells(line)[-1]) < float(goal) else ''} |"
 
         rows = [
             measure("Update a field, or put", "0.9", "put"),
