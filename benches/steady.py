@@ -146,6 +146,7 @@ def report(samples: list[Sample]) -> Figures:
         problems.append(f"{errors} requests or batches have failed")
     if last["collected_segments"] == samples[sixth]["collected_segments"]:
         problems.append("no segment was collected after the first sixth")
+    verdict = "; ".join(problems) or "nothing drifts"
     tombstones = [it["tombstones"] / 1e3 for it in samples]
     charts.append(("Tombstones, thousands", tombstones, round(max(tombstones))))
     style = 'font-family="system-ui, sans-serif" font-size="13" fill="#7a828e"'
@@ -156,7 +157,7 @@ def report(samples: list[Sample]) -> Figures:
     return {
         "rows": rows,
         "problems": problems,
-        "verdict": "; ".join(problems) or "nothing drifts, and no request fails",
+        "verdict": verdict if errors else f"{verdict}, and no request fails",
         "collected_keys": last["collected_keys"],
         "collected_segments": last["collected_segments"],
         "steady.svg": "\n".join([*svg, "</svg>\n"]),
