@@ -204,6 +204,32 @@ fn recover_ends_although_a_keeper_that_it_needs_proves_damaged() {
 }
 
 #[test]
+fn recover_takes_no_silent_survivor_for_a_healthy_one() {
+    // The node falls silent before it has reported its damage, or after.
+    for delay in [Duration::ZERO, SECOND / 4] {
+        cluster(1, with_small_tables).run(async |net| {
+            let client = net.client().await?;
+            fill(&client, 3).await?;
+            net.sleep(20 * SECOND).await;
+            let statuses = Statuses::ask(&client, client.status().await?, SECOND).await?;
+            let damage = recovery::assess(&client, &statuses).await?;
+            let partition = client.topology().partition_of(KeyspaceId::DEFAULT, b"k");
+            let engine = net.world().machine(1).engine().expect("it runs");
+            engine.mark_suspect(partition)?;
+            let pause = async {
+                net.sleep(delay).await;
+                net.inject(Fault::pause(1).lasting(20 * SECOND));
+            };
+            let ((), ended) = tokio::join!(biased; pause, recovery::accept_loss(&client, &damage));
+            ended?;
+            net.sleep(30 * SECOND).await;
+            assert_eq!(client.status().await?.suspect_partitions, 0);
+            Ok(())
+        });
+    }
+}
+
+#[test]
 fn recover_salvages_damage_that_was_found_since_the_last_round() {
     cluster(1, with_small_tables).run(async |net| {
         let client = net.client().await?;

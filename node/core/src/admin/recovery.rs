@@ -194,13 +194,23 @@ async fn await_copies(
     let latest = Instant::now() + READ_WITHIN;
     let is_fragile =
         |it: &Replicas| it.relies_on_followers() || it.new.is_some() && it.old.len() < 2;
+    // The survivors whose last answer had damage that cannot heal.
+    let mut stuck = BTreeSet::new();
     loop {
-        // A member that does not answer is no reason to fail, unless a crash may end its salvage.
-        let (mut is_stuck, mut tasks) = (false, 0);
+        // A member that does not answer is awaited, since it may have found damage. It is no reason
+        // to fail, unless it had some, or a crash may end its salvage.
+        let (mut is_stuck, mut is_silent, mut tasks) = (false, false, 0);
         for node in &damage.survivors {
             let repair = client.repair_status_of(*node, STATUS_TIMEOUT).await;
             let survey = Survey::ask(client, [*node].into_iter()).await;
-            is_stuck |= survey.as_ref().is_ok_and(|it| it.any(|it| it.is_stuck));
+            match survey.as_ref().map(|it| it.any(|it| it.is_stuck)) {
+                Ok(true) => {
+                    stuck.insert(*node);
+                    is_stuck = true;
+                }
+                Ok(false) => _ = stuck.remove(node),
+                Err(_) => is_silent = true,
+            }
             if repair.as_ref().is_ok_and(is_reading) {
                 until = until.max(latest.min(Instant::now() + CHANGE_TIMEOUT));
             }
@@ -237,9 +247,11 @@ async fn await_copies(
         let mut partitions = topology.assignments.iter().flat_map(|it| &it.partitions);
         match (salvaging.first().copied(), Instant::now() >= until) {
             (Some(node), true) => return Err(still_salvaging(node)),
-            (None, true) if is_stuck => return Err(still_damaged()),
+            (None, true) if !stuck.is_empty() => return Err(still_damaged()),
             (None, true) => return Ok(None),
-            (None, false) if !is_stuck && !partitions.any(is_fragile) => return Ok(None),
+            (None, false) if !(is_stuck || is_silent || partitions.any(is_fragile)) => {
+                return Ok(None);
+            }
             (_, false) => sleep(LOOK).await,
         }
     }
