@@ -311,6 +311,16 @@ impl Cast {
         if let Some(backups) = &self.backups {
             self.expect("the last backup", Box::pin(backups.audit()))
                 .await?;
+            // Each has its own deadline: with low limits, a restore writes one key per round trip.
+            for restore in backups.earlier_restores() {
+                self.expect("an earlier backup's restore", Box::pin(restore))
+                    .await?;
+            }
+            self.expect(
+                "the drop of restored keyspaces",
+                Box::pin(backups.clean_up()),
+            )
+            .await?;
         }
         Some(())
     }

@@ -80,18 +80,22 @@ impl Backups {
         }
     }
 
-    /// Restores a run from the time of the faults, and one of the healthy cluster.
+    /// Backs up the healthy cluster, and restores that run.
     pub(in crate::trial) async fn audit(&self) {
         if let Some(run) = self.save(false).await {
             self.check(run, true).await;
         }
-        for run in [self.kept.take(), self.partial.take()]
-            .into_iter()
-            .flatten()
-        {
-            self.check(run, false).await;
-        }
-        // A rollback or a recovery may bring back the keyspace of a restore that had ended.
+    }
+
+    /// Returns the restores of the runs that were kept from the time of the faults.
+    pub(in crate::trial) fn earlier_restores(&self) -> impl Iterator<Item: Future<Output = ()>> {
+        let runs = [&self.kept, &self.partial].into_iter();
+        runs.filter_map(RefCell::take)
+            .map(|run| self.check(run, false))
+    }
+
+    /// A rollback or a recovery may bring back the keyspace of a restore that had ended.
+    pub(in crate::trial) async fn clean_up(&self) {
         if !self.journal.facts.borrow().upheavals.is_empty() {
             let topology = self.journal.topology();
             for keyspace in topology.live_keyspaces() {
