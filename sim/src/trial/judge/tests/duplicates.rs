@@ -22,3 +22,28 @@ fn only_a_value_that_is_no_number_rules_out_an_increment() {
         );
     }
 }
+
+#[test]
+fn only_a_plain_write_with_a_higher_id_leaves_an_own_id_in_doubt() {
+    let fails = Some(Succeeds);
+    for (id, put_id, has_own_id, broken) in [
+        (1, 2, true, None),
+        (3, 2, true, fails),
+        (1, 2, false, fails),
+        // A version above its id is that of a serial write.
+        (0, 1, true, fails),
+    ] {
+        let overtaken = OpRecord {
+            outcome: Outcome::of(Status::OutcomeUnknown),
+            op_id: version(id),
+            has_own_id,
+            must_succeed: true,
+            ..write(3, Level::Serial, vec![Condition::Present], value(3, 0))
+        };
+        let first = OpRecord {
+            op_id: version(put_id),
+            ..put(2, Level::Quorum)
+        };
+        check(&facts(vec![first, overtaken]), broken);
+    }
+}
