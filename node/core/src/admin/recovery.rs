@@ -166,8 +166,11 @@ pub async fn accept_loss_with(
     boxed(give_up(client, damage)).await?;
     report(Progress::Accepted);
     let mut salvaging = BTreeSet::from_iter(damage.damaged.keys().copied());
+    // The survivors whose last answer had damage that cannot heal.
+    let mut stuck = BTreeSet::new();
     for _ in 0..MAX_SALVAGES {
-        let Some(more) = boxed(await_copies(client, damage, &mut salvaging)).await? else {
+        let Some(more) = boxed(await_copies(client, damage, &mut salvaging, &mut stuck)).await?
+        else {
             return Ok(());
         };
         report(Progress::MoreDamage(&more));
@@ -183,19 +186,24 @@ fn still_damaged() -> AdminError {
     AdminError::Unfinished(message.to_owned())
 }
 
+fn silent_with_damage(node: NodeId) -> AdminError {
+    AdminError::Unfinished(format!(
+        "the loss is accepted, but node {node} has found more damage and no longer answers: make sure that it runs, and run this command again"
+    ))
+}
+
 /// Waits for the salvages, and a while for the copies that depend on every survivor. Both read data
 /// that may prove damaged. Returns such damage if it cannot heal.
 async fn await_copies(
     client: &Client,
     damage: &Damage,
     salvaging: &mut BTreeSet<NodeId>,
+    stuck: &mut BTreeSet<NodeId>,
 ) -> Result<Option<Damage>, AdminError> {
     let (mut until, mut was_stuck, mut had) = (Instant::now() + CHANGE_TIMEOUT, false, 0);
     let latest = Instant::now() + READ_WITHIN;
     let is_fragile =
         |it: &Replicas| it.relies_on_followers() || it.new.is_some() && it.old.len() < 2;
-    // The survivors whose last answer had damage that cannot heal.
-    let mut stuck = BTreeSet::new();
     loop {
         // A member that does not answer is awaited, since it may have found damage. It is no reason
         // to fail, unless it had some, or a crash may end its salvage.
@@ -203,13 +211,14 @@ async fn await_copies(
         for node in &damage.survivors {
             let repair = client.repair_status_of(*node, STATUS_TIMEOUT).await;
             let survey = Survey::ask(client, [*node].into_iter()).await;
-            match survey.as_ref().map(|it| it.any(|it| it.is_stuck)) {
-                Ok(true) => {
+            match &survey {
+                Ok(it) if it.any(|it| it.is_stuck) => {
                     stuck.insert(*node);
                     is_stuck = true;
                 }
-                Ok(false) => _ = stuck.remove(node),
-                Err(_) => is_silent = true,
+                // A node that starts has not yet heard which other replicas are damaged.
+                Ok(it) if !it.any(|it| it.is_starting) => _ = stuck.remove(node),
+                _ => is_silent = true,
             }
             if repair.as_ref().is_ok_and(is_reading) {
                 until = until.max(latest.min(Instant::now() + CHANGE_TIMEOUT));
@@ -247,8 +256,12 @@ async fn await_copies(
         let mut partitions = topology.assignments.iter().flat_map(|it| &it.partitions);
         match (salvaging.first().copied(), Instant::now() >= until) {
             (Some(node), true) => return Err(still_salvaging(node)),
-            (None, true) if !stuck.is_empty() => return Err(still_damaged()),
-            (None, true) => return Ok(None),
+            (None, true) if is_stuck => return Err(still_damaged()),
+            (None, true) => {
+                return stuck
+                    .first()
+                    .map_or(Ok(None), |it| Err(silent_with_damage(*it)));
+            }
             (None, false) if !(is_stuck || is_silent || partitions.any(is_fragile)) => {
                 return Ok(None);
             }
