@@ -6,6 +6,7 @@
 //! the rule of quorum reads, so this machine serves them, too. `read_only.rs` answers when the
 //! replicas can store neither a write-back nor a proposal.
 
+mod absence;
 mod confirming;
 mod fetching;
 mod read_only;
@@ -86,6 +87,8 @@ pub struct Read {
     value_from: Option<usize>,
     /// Whether to ask every replica for the value, because asking one led to nothing.
     greedy: bool,
+    /// The replica without whose answer the key does not count as absent.
+    required: Option<usize>,
     try_number: u8,
     fetches: u8,
     hedge_at: Option<Tick>,
@@ -136,6 +139,7 @@ impl Read {
             outstanding: ReplicaSet::EMPTY,
             value_from: None,
             greedy: false,
+            required: None,
             try_number: 1,
             fetches: 0,
             hedge_at: None,
@@ -348,6 +352,7 @@ impl Read {
     }
 
     fn take_failure(&mut self, now: Tick, replica: usize, status: Option<Status>) {
+        let status = status.filter(|it| self.may_relay(replica, *it));
         remove(&mut self.outstanding, replica);
         match &mut self.phase {
             Phase::Asking => {
@@ -387,7 +392,7 @@ impl Read {
 
     /// Judges the views, if there are enough.
     fn judge(&mut self, now: Tick) {
-        if !self.candidates.is_met() {
+        if !self.candidates.is_met() || self.doubts_absence() {
             return;
         }
         debug_assert!(self.has_enough_views(), "{:?}", self.candidates);

@@ -7,6 +7,7 @@ mod batches;
 mod blocks;
 mod catch_up;
 mod chasing;
+mod chunk_reads;
 mod chunks;
 mod clock_steps;
 mod clocks;

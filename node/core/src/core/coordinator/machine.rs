@@ -139,8 +139,20 @@ pub(super) fn plain_machine(
             Some(Machine::Write(write))
         }
         Action::Read { value } => {
-            let (order, speculate_after) = plan_read(&target, list, cx);
+            let (mut order, speculate_after) = plan_read(&target, list, cx);
+            // A client asks each replica in turn for a chunk, and sends each one its heartbeats.
+            let own = operation
+                .keyspace
+                .is_chunks()
+                .then(|| list.number_of(cx.me))
+                .flatten();
+            if own.is_some() && !value {
+                order.sort_by_key(|it| Some(*it) != own);
+            }
             let mut read = Read::new(target, &order, *value, speculate_after);
+            if let Some(own) = own.filter(|_| *value) {
+                read.require_for_absence(own);
+            }
             read.start(cx.now.tick);
             Some(Machine::Read(read))
         }
