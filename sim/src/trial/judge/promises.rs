@@ -241,13 +241,14 @@ impl Case<'_> {
         self.check_shown(self.held(seen.head, *at), *at, &what, &obliges, findings);
     }
 
-    /// Returns the highest version that a value can have had.
+    /// Returns the highest version that a value can have had. After a delete, increments may repeat
+    /// an earlier sum.
     fn version_of(self, value: Value) -> Stamp {
         let ops = self
             .key
             .ops
             .iter()
-            .filter(|it| it.bytes().map(number_in) == Some(value));
+            .filter(|it| it.bytes().map(number_in).or(it.outcome.number) == Some(value));
         let versions = ops.map(|it| {
             if it.outcome.status.is_indefinite() {
                 Stamp::MAX

@@ -486,6 +486,25 @@ fn a_backup_has_no_invented_value_and_no_gap_after_a_delete_in_doubt() {
 }
 
 #[test]
+fn a_backup_has_an_old_value_only_if_an_increment_has_repeated_it() {
+    for (sum, broken) in [(1, None), (2, Some(ReadersFollow))] {
+        let delete = write(2, Level::Serial, Vec::new(), Mutation::Delete);
+        let mut increment = write(3, Level::Serial, Vec::new(), Mutation::increment(sum));
+        increment.outcome.number = Some(sum);
+        let mut facts = facts(vec![put(1, Level::Serial), delete, increment]);
+        facts.keys[0].views = vec![View {
+            vouched: at(5),
+            at: at(6),
+            restored: Some(at(7)..at(8)),
+            version: None,
+            value: Some(1),
+            is_final: false,
+        }];
+        check(&facts, broken);
+    }
+}
+
+#[test]
 fn an_id_is_ahead_only_while_a_pause_keeps_the_time_behind() {
     for (second, lag, broken) in [
         (21, 15, None),
