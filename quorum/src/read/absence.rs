@@ -12,7 +12,7 @@ impl Read {
         self.required = readable.contains(replica).then_some(replica);
     }
 
-    /// Whether a refusal may become the read's. Another replica's damage would pass for absence.
+    /// Whether the read may fail with this status. Clients treat `CORRUPTION` as a missing chunk.
     pub(super) fn may_relay(&self, replica: usize, status: Status) -> bool {
         status != Status::Corruption || self.required.is_none_or(|it| it == replica)
     }

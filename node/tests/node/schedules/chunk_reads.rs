@@ -1,4 +1,4 @@
-//! A client takes a node's answer about a chunk for that of the node's own replica.
+//! A client assumes that a node's "not found" for a chunk comes from the node's own replica.
 
 use dunlin_node::Input;
 use dunlin_protocol::message::PeerRequest;

@@ -30,7 +30,7 @@ fn only_a_plain_write_with_a_higher_id_leaves_an_own_id_in_doubt() {
         (1, 2, true, None),
         (3, 2, true, fails),
         (1, 2, false, fails),
-        // A version above its id is that of a serial write.
+        // Only a serial write has a version above its id.
         (0, 1, true, fails),
     ] {
         let overtaken = OpRecord {
