@@ -9,7 +9,7 @@ import sys
 import time
 from pathlib import Path
 
-from fleet import Fleet
+from fleet import Fleet, until
 from guide import ask, await_ready, blocks, follow, refused
 
 # What the plan must announce for each keyspace.
@@ -44,7 +44,9 @@ def drill(fleet: Fleet) -> None:
         "db2", "head -c 20M /dev/urandom > large; sudo dunlin put --keyspace ledger large < large"
     )
     fleet.run("db2", "sudo dunlin delete --keyspace ledger gone")
-    plan = ask(fleet, "db5", "region failover eu --dry-run")
+    planning = "region failover eu --dry-run"
+    until("`eu` is down", lambda: fleet.attempt("db5", f"sudo dunlin {planning}").returncode == 0)
+    plan = ask(fleet, "db5", planning)
     announced = plan["unchanged"] | {it["keyspace"]: it["loss"] for it in plan["keyspaces"]}
     assert PLAN.items() <= announced.items(), announced
     refused(fleet, "db5", "sudo dunlin region failover eu --accept-loss -y", "--region-is-stopped")
