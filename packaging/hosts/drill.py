@@ -26,6 +26,12 @@ def keys_in(rows: str) -> set[str]:
     return {json.loads(row)["key"] for row in rows.splitlines()}
 
 
+def eu_is_down(fleet: Fleet) -> bool:
+    ended = fleet.attempt("db5", "sudo dunlin region failover eu --dry-run")
+    assert ended.returncode == 0 or "is not down" in ended.stderr, ended
+    return ended.returncode == 0
+
+
 def drill(fleet: Fleet) -> None:
     failover, restore = blocks("regions.md", "Failover")
     fleet.run("db1", "sudo dunlin keyspace create halves --replicas eu=3,us=3")
@@ -35,6 +41,7 @@ def drill(fleet: Fleet) -> None:
     script, ca = Path(__file__).resolve().with_name("load.py"), fleet.path("db2", "ca.pem")
     loads = [fleet.spawn(it, sys.executable, script, it, ca, token, *PLAN) for it in ["db1", "db4"]]
     time.sleep(PHASE_SECONDS)
+    assert not eu_is_down(fleet)
 
     fleet.cut("eu")
     cut_at = time.monotonic()
@@ -44,9 +51,8 @@ def drill(fleet: Fleet) -> None:
         "db2", "head -c 20M /dev/urandom > large; sudo dunlin put --keyspace ledger large < large"
     )
     fleet.run("db2", "sudo dunlin delete --keyspace ledger gone")
-    planning = "region failover eu --dry-run"
-    until("`eu` is down", lambda: fleet.attempt("db5", f"sudo dunlin {planning}").returncode == 0)
-    plan = ask(fleet, "db5", planning)
+    until("`eu` is down", lambda: eu_is_down(fleet))
+    plan = ask(fleet, "db5", "region failover eu --dry-run")
     announced = plan["unchanged"] | {it["keyspace"]: it["loss"] for it in plan["keyspaces"]}
     assert PLAN.items() <= announced.items(), announced
     refused(fleet, "db5", "sudo dunlin region failover eu --accept-loss -y", "--region-is-stopped")
