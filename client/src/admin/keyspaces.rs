@@ -278,7 +278,9 @@ impl Client {
                 .map(|it| Survival::of(&topology, it)),
         );
         let keyspaces = readable.map(|keyspace| KeyspaceStatus {
-            survives: survivals[usize::from(keyspace.assignment)].clone(),
+            survives: survivals[usize::from(keyspace.assignment)]
+                .clone()
+                .at_defaults(keyspace, self.default_levels(keyspace.id)),
             is_merging: self.is_merging(keyspace.id),
             keep_deleted: kept.get(&keyspace.id).copied().map(Duration::from_millis),
             read_level: self.default_levels(keyspace.id).read_in(keyspace),

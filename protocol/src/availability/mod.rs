@@ -7,12 +7,14 @@
 
 mod consequences;
 mod coverage;
+mod margin;
 mod reports;
 mod shortfalls;
 mod survival;
 
 pub use self::consequences::{Availability, Consequence, Impact, WorkingLevel};
 pub use self::coverage::Coverage;
+pub use self::margin::level_warning;
 pub use self::reports::{Access, Report, Reports};
 pub use self::shortfalls::shortfalls;
 pub use self::survival::Survival;

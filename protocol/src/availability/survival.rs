@@ -3,16 +3,24 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-use crate::topology::{Assignment, PreferenceList, RegionOutage, Replicas, Topology};
+use super::margin::Margin;
+use crate::consistency::Consistency;
+use crate::topology::{
+    Assignment, DefaultLevels, Keyspace, PreferenceList, RegionOutage, Replicas, Topology,
+};
 
 /// Which failures a keyspace survives, if all other members are up.
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub struct Survival {
-    /// How many nodes may fail, whichever they are, while every key keeps its quorum.
+    /// How many nodes may fail, whichever they are, while every key keeps its quorum. In a
+    /// keyspace's status, its default levels must keep working too.
     pub nodes: usize,
     /// What the outage of each region does.
     pub regions: BTreeMap<String, RegionOutage>,
+    margin: Margin,
+    /// The default level that has lowered `nodes`.
+    limited_by: Option<Consistency>,
 }
 
 impl Survival {
@@ -34,10 +42,25 @@ impl Survival {
             }
         };
         let regions = topology.regions().into_iter();
+        let partitions = assignment.partitions.iter();
+        let lists = partitions.flat_map(|it| [&it.old[..], it.target()]);
         Self {
+            margin: Margin::of(topology, assignment, lists),
+            limited_by: None,
             nodes: assignment.partitions.iter().map(spare).min().unwrap_or(0),
             regions: regions.map(|it| (it.to_owned(), outage(it))).collect(),
         }
+    }
+
+    /// Lowers [`nodes`](Self::nodes) to what the default levels of a keyspace survive.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn at_defaults(mut self, keyspace: &Keyspace, levels: DefaultLevels) -> Self {
+        let (level, nodes) = self.margin.least(keyspace, levels);
+        if nodes < self.nodes {
+            (self.nodes, self.limited_by) = (nodes, Some(level));
+        }
+        self
     }
 
     /// Returns [`regions`](Self::regions) in stable words.
@@ -54,6 +77,9 @@ impl Survival {
             1 => "any node".to_owned(),
             nodes => format!("any {nodes} nodes"),
         }];
+        if let Some(level) = self.limited_by {
+            phrases[0] += &format!(" at the default level `{level}`");
+        }
         let mut groups = BTreeMap::<_, Vec<_>>::new();
         for (name, outage) in self.regions.iter().filter(|_| self.regions.len() > 1) {
             groups.entry(outage).or_default().push(format!("{name:?}"));

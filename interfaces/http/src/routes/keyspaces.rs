@@ -14,7 +14,7 @@ use dunlin_client::{
     Setting,
 };
 use dunlin_front::Budget;
-use dunlin_protocol::availability::shortfalls;
+use dunlin_protocol::availability::{level_warning, shortfalls};
 use dunlin_protocol::forms::field;
 use dunlin_protocol::forms::parse_duration_or_zero;
 use dunlin_protocol::{Right, Rights, parse_ttl};
@@ -247,12 +247,18 @@ fn check_change(app: &App, head: &Parts) -> Result<Option<Duration>, Problem> {
     Query::of_cluster(head.uri.query(), app.longest_timeout)
 }
 
-/// Adds `Dunlin-Warning` if the keyspace wants more replicas than there are nodes.
+/// Adds `Dunlin-Warning` if the keyspace wants more replicas than there are nodes, or has too few
+/// for its default levels.
 fn with_warnings(app: &App, name: &str, mut response: Response) -> Response {
-    let Ok(topology) = app.link.client().map(|it| it.topology()) else {
+    let Ok(client) = app.link.client() else {
         return response;
     };
-    for warning in shortfalls(&topology, topology.keyspace_named(name).as_slice()) {
+    let topology = client.topology();
+    let keyspace = topology.keyspace_named(name);
+    let mut warnings = shortfalls(&topology, keyspace.as_slice());
+    warnings
+        .extend(keyspace.and_then(|it| level_warning(&topology, it, client.default_levels(it.id))));
+    for warning in warnings {
         // The name of a region can be any text.
         let ascii = warning.replace(|it: char| !it.is_ascii(), "?");
         if let Ok(value) = HeaderValue::try_from(ascii) {

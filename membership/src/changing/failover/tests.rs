@@ -200,3 +200,44 @@ fn an_unused_assignment_waits_for_no_node() {
             .contains(&NodeId(1))
     );
 }
+
+#[test]
+fn survival_counts_the_replicas_that_default_levels_need() {
+    use dunlin_protocol::Consistency::{EachQuorum, LocalOne, LocalQuorum, Session};
+    use dunlin_protocol::DefaultLevels;
+    use dunlin_protocol::availability::level_warning;
+
+    let check = |at: &Topology, name: &str, read, write| {
+        let keyspace = at.keyspace_named(name).expect("it exists");
+        let mut levels = DefaultLevels::default();
+        (levels.read, levels.write) = (read, write);
+        let survival = Survival::of(at, of(at, name)).at_defaults(keyspace, levels);
+        (
+            survival.nodes,
+            level_warning(at, keyspace, levels).is_some(),
+        )
+    };
+    let (at, local) = (cluster(), Some(LocalQuorum));
+    assert_eq!(check(&at, "off", None, None), (2, false));
+    assert_eq!(check(&at, "off", local, local), (1, false));
+    assert_eq!(check(&at, "off", None, Some(Session)), (1, false));
+    assert_eq!(check(&at, "home", local, local), (1, false));
+    // It has two replicas in each region, and one on the witness.
+    assert_eq!(check(&at, "money", None, Some(Session)), (2, false));
+    assert_eq!(check(&at, "money", Some(LocalOne), None), (1, false));
+    assert_eq!(check(&at, "money", local, None), (0, true));
+    assert_eq!(check(&at, "money", None, Some(EachQuorum)), (0, true));
+
+    let off = RegionSettings::default().serial(Serial::Off);
+    let at = made(create(
+        &at,
+        "k",
+        off.replicas_in("eu", 2).replicas_in("us", 1),
+    ));
+    assert_eq!(check(&at, "k", local, local), (0, true));
+    let (keyspace, settings) = (at.keyspace_named("k").expect("it exists").id, Vec::new());
+    let change = Change::AlterKeyspace { keyspace, settings };
+    let at = made(next_topology_with(&at, &change, &both()));
+    assert_eq!(check(&at, "k", local, local), (0, false));
+    assert_eq!(check(&finished(&at), "k", local, local), (1, false));
+}

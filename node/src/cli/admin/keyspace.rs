@@ -7,6 +7,7 @@ use dunlin_client::{
     Client, Consistency, KeyPrefix, KeyspaceSettings, KeyspaceStatus, Serial, Setting,
 };
 use dunlin_node::admin::Obstacles;
+use dunlin_protocol::availability::level_warning;
 use dunlin_protocol::forms::parse_duration_or_zero;
 use dunlin_protocol::{Forbidden, NodeList, Right, Status, Topology};
 use serde_json::{Value, json};
@@ -270,7 +271,7 @@ pub(crate) async fn run(
             if survived && !rule::survives_region(&client.topology(), &name) {
                 say("warning: the new replicas replace `--survive region`. To keep it, name both");
             }
-            note_wan_writes(client, &name);
+            note_default_levels(client, &name);
             if !regional.is_empty() || plain.iter().any(|it| matches!(it, Setting::Replicas(_))) {
                 rule::note_shortfalls(&client.topology(), &name);
             }
@@ -324,7 +325,7 @@ async fn create(
     let tokens = tokens_for(client, name).await;
     let client = &client.in_keyspace(name).pinned();
     client.create_keyspace_with(name, settings).await?;
-    note_wan_writes(client, name);
+    note_default_levels(client, name);
     rule::note_shortfalls(&client.topology(), name);
     if rule::survives_region(&client.topology(), name) && !settings.extended.regions.survives_region
     {
@@ -337,11 +338,17 @@ async fn create(
     output.result(&line, [("keyspace", name.into())])
 }
 
-/// Warns if writes default to `local-quorum` although no region can confirm them alone.
-fn note_wan_writes(client: &Client, name: &str) {
+/// Warns if the default levels need every replica in a region, or are local in name only.
+fn note_default_levels(client: &Client, name: &str) {
     let topology = client.topology();
-    if let Some(keyspace) = topology.keyspace_named(name)
-        && client.default_levels(keyspace.id).write == Some(Consistency::LocalQuorum)
+    let Some(keyspace) = topology.keyspace_named(name) else {
+        return;
+    };
+    let levels = client.default_levels(keyspace.id);
+    if let Some(warning) = level_warning(&topology, keyspace, levels) {
+        say(&format!("warning: {warning}"));
+    }
+    if levels.write == Some(Consistency::LocalQuorum)
         && let Some(rule) = topology.replication(keyspace.id)
         && rule.serial == Serial::Global
         && rule.regions.len() != 1

@@ -300,6 +300,40 @@ fn remove_ap(home: &Home) {
 
 #[test]
 #[ignore = "long"]
+fn a_keyspace_survives_only_what_its_default_levels_do() {
+    let home = Home::new();
+    let _dev = home.dev_with("d", 6, &["--regions", "eu,us"]);
+    let (none, one) = ("no node failure at the default level", "any node;");
+    for (line, survives, warns) in [
+        ("create a --merging", none, true),
+        ("alter a --replicas eu=3,us=3 --wait", "any node at", false),
+        ("create b", one, false),
+        ("alter b --write-level all", none, false),
+        ("alter b --write-level quorum", one, false),
+        ("alter b --read-level local-one", none, true),
+    ] {
+        let ran = home.dunlin(&format!("keyspace {line}")).expect(0);
+        assert_eq!(
+            ran.err.contains("if one node is down"),
+            warns,
+            "{line}: {}",
+            ran.err
+        );
+        let name = line.split(' ').nth(1).expect("a name");
+        let shown = home.dunlin(&format!("keyspace show {name} --json")).json();
+        let shown = shown["survives"].as_str().expect("text");
+        assert!(shown.starts_with(survives), "{line}: {shown}");
+    }
+    let kind = "Content-Type: application/json\r\n";
+    let answer = home.http(0, "PUT /v1/keyspaces/e", kind, r#"{"merging": true}"#);
+    assert_has(
+        &answer,
+        &[" 204 ", "dunlin-warning: `e` defaults to local-quorum"],
+    );
+}
+
+#[test]
+#[ignore = "long"]
 fn regions_serve_their_levels_alone_and_continue_without_a_lost_one() {
     let home = Home::new();
     let dev = home.dev_with("d", 6, &["--regions", "eu,us,ap"]);
