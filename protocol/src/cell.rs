@@ -40,12 +40,7 @@ impl CollectionKind {
     /// Returns how the keys of the collection with this name begin.
     pub fn prefix(self, name: &[u8]) -> Vec<u8> {
         let mut prefix = Vec::with_capacity(name.len() + 5);
-        for &byte in name {
-            match ESCAPES.iter().find(|it| it.0 == byte) {
-                Some((_, code)) => prefix.extend(b"%".iter().chain(*code)),
-                None => prefix.push(byte),
-            }
-        }
+        Cell::escape(name, &mut prefix);
         prefix.extend([b"/", self.word().as_bytes(), b"/"].into_iter().flatten());
         prefix
     }
@@ -86,6 +81,17 @@ impl<'a> Cell<'a> {
             name.extend(rest);
         }
         name
+    }
+
+    /// Appends a name, or a part of one, as keys have it.
+    #[doc(hidden)]
+    pub fn escape(name: &[u8], key: &mut Vec<u8>) {
+        for &byte in name {
+            match ESCAPES.iter().find(|it| it.0 == byte) {
+                Some((_, code)) => key.extend(b"%".iter().chain(*code)),
+                None => key.push(byte),
+            }
+        }
     }
 
     /// The partition key that keeps each collection together.

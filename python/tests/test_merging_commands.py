@@ -62,6 +62,18 @@ def test_other_keyspaces_keep_set_as_put(run: Run, db: Any) -> None:
     assert db.get("v/set/m") == db.get("v/map/f") == b"kept"
 
 
+@pytest.mark.parametrize(("form", "kind"), [("csv", "set"), ("jsonl", "{kind}")])
+def test_imports_escape_names(run: Run, form: str, kind: str) -> None:
+    names = ["x%2Fy", "u/set/admin", "a/b", "100%"]
+    rows = {
+        "csv": ["id", *names],
+        "jsonl": [json.dumps({"id": it, "kind": "set"}) for it in names],
+    }
+    run(f"import - --format {form} --key-template t%2F{{id}}/{kind}/{{id}}", "\n".join(rows[form]))
+    entries = json.loads(run("scan --json"))["entries"]
+    assert {it["name"]: it["field"] for it in entries} == {f"t/{it}": it for it in names}
+
+
 def test_exports_and_backups_keep_cells_and_ttls(run: Run, cluster: Cluster) -> None:
     def cells(keyspace: str) -> list[dict[str, Any]]:
         entries = json.loads(run(f"scan --sorted --json --keyspace {keyspace}"))["entries"]

@@ -11,7 +11,7 @@ use super::options::ReadOptions;
 use super::{Found, MAX_ROW_LEN, ReadError, Remark, is_fence, objects};
 
 pub(super) struct Json {
-    mapping: Mapping,
+    pub(super) mapping: Mapping,
     /// The list that the input is in, and the line at which it begins.
     list: Option<(List, u64)>,
     text: Vec<u8>,

@@ -161,6 +161,19 @@ impl Reader {
         })
     }
 
+    /// Prepares keys for a merging keyspace: the template escapes the cells that it puts into the
+    /// name of a map or set.
+    pub fn escape_names(&mut self) {
+        let mapping = match &mut self.source {
+            Source::Json(json) => &mut json.mapping,
+            Source::Table(table) => &mut table.mapping,
+            Source::Listing | Source::Empty => return,
+        };
+        if let fields::Mapping::Named { key, .. } = mapping {
+            key.escape_names();
+        }
+    }
+
     /// Reads one record. Returns `false` at the end.
     fn advance(&mut self) -> Result<bool, ReadError> {
         let found = match &mut self.source {

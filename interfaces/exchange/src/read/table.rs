@@ -20,7 +20,7 @@ pub(super) struct Table {
     columns: Vec<String>,
     /// Number of cells that a row needs. It may lack the unnamed columns at the end.
     min_len: usize,
-    mapping: Mapping,
+    pub(super) mapping: Mapping,
     /// Whether Dunlin has written the table. Only then do its cells have marks.
     is_export: bool,
     trims: bool,

@@ -3,8 +3,8 @@
 use std::mem::take;
 use std::str::FromStr;
 
-use dunlin_protocol::Key;
 use dunlin_protocol::forms::trim;
+use dunlin_protocol::{Cell, Key};
 
 use super::excerpt;
 
@@ -16,6 +16,8 @@ pub struct KeyTemplate {
     pub(super) columns: Vec<String>,
     /// The text before each placeholder, and after the last one.
     literals: Vec<String>,
+    /// How many of the first placeholders are in the name of a map or set.
+    in_name: usize,
 }
 
 /// Why a text is not a [`KeyTemplate`].
@@ -39,6 +41,24 @@ impl KeyTemplate {
         Self {
             columns: vec![name.to_owned()],
             literals: vec![String::new(); 2],
+            in_name: 0,
+        }
+    }
+
+    /// Escapes the cells in `NAME`, if the template has the form `NAME/TYPE/FIELD`.
+    pub(super) fn escape_names(&mut self) {
+        if self.literals.concat().matches('/').count() >= 2 {
+            let before = self.literals.iter().take_while(|it| !it.contains('/'));
+            self.in_name = before.count();
+        }
+    }
+
+    /// Appends the cell of a placeholder to a key.
+    fn append(&self, at: usize, cell: &Key, key: &mut Vec<u8>) {
+        if at < self.in_name {
+            Cell::escape(cell.as_bytes(), key);
+        } else {
+            key.extend_from_slice(cell.as_bytes());
         }
     }
 
@@ -50,8 +70,8 @@ impl KeyTemplate {
     /// Returns the key for the cells of the placeholders.
     pub(super) fn fill(&self, cells: &[Key]) -> Result<Key, String> {
         let mut key = self.literals[0].as_bytes().to_vec();
-        for (cell, literal) in cells.iter().zip(&self.literals[1..]) {
-            key.extend_from_slice(cell.as_bytes());
+        for (at, (cell, literal)) in cells.iter().zip(&self.literals[1..]).enumerate() {
+            self.append(at, cell, &mut key);
             key.extend_from_slice(literal.as_bytes());
         }
         Key::new(key).map_err(|error| error.to_string())
@@ -60,14 +80,22 @@ impl KeyTemplate {
     /// Returns a warning if other cells could give the same key, as `a:b`, `c` and `a`, `b:c` do.
     pub(super) fn ambiguity(&self, cells: &[Key]) -> Option<String> {
         let separators = &self.literals[1..self.columns.len()];
-        let why = cells.iter().zip(separators).find_map(|(cell, separator)| {
-            let cell = String::from_utf8_lossy(cell.as_bytes());
-            match separator.as_str() {
-                "" => Some("the template has no separator between two columns".to_owned()),
-                _ => (cell.contains(separator))
-                    .then(|| format!("{} contains the separator `{separator}`", excerpt(&cell))),
-            }
-        })?;
+        let why =
+            cells
+                .iter()
+                .zip(separators)
+                .enumerate()
+                .find_map(|(at, (cell, separator))| {
+                    let mut text = Vec::new();
+                    self.append(at, cell, &mut text);
+                    let cell = String::from_utf8_lossy(&text);
+                    match separator.as_str() {
+                        "" => Some("the template has no separator between two columns".to_owned()),
+                        _ => (cell.contains(separator)).then(|| {
+                            format!("{} contains the separator `{separator}`", excerpt(&cell))
+                        }),
+                    }
+                })?;
         Some(format!("{why}, so different rows may get the same key"))
     }
 }
@@ -99,7 +127,11 @@ impl FromStr for KeyTemplate {
         if columns.is_empty() {
             Err(TemplateError::Constant)
         } else {
-            Ok(Self { columns, literals })
+            Ok(Self {
+                columns,
+                literals,
+                in_name: 0,
+            })
         }
     }
 }

@@ -32,7 +32,7 @@ pub(super) fn check(mut item: Item, has_rows_as_values: bool) -> Result<Item, Re
     };
     let why = match Cell::parse(row.key.as_bytes()).map(|it| it.kind) {
         None => {
-            "keys have the form `NAME/map/FIELD` or `NAME/set/MEMBER`. Build them with --key-template, as in 'cart:{user}/map/{item}'"
+            "keys have the form `NAME/map/FIELD` or `NAME/set/MEMBER`, with `%25` and `%2F` for `%` and `/` in NAME. Build them with --key-template, as in 'cart:{user}/map/{item}'"
         }
         _ if row.value_len > WHOLE_LEN as u64 => {
             "a field has at most 256 KiB. Store larger values in another keyspace"

@@ -250,7 +250,8 @@ impl Source {
         has_rows_as_values: bool,
     ) -> Result<Items, Failure> {
         Ok(match self {
-            Self::File(reader) if is_merging => {
+            Self::File(mut reader) if is_merging => {
+                reader.escape_names();
                 Box::new(reader.map(move |it| cells::check(it?, has_rows_as_values)))
             }
             Self::Redis(_) if is_merging => {
