@@ -24,6 +24,10 @@ impl Collection {
         Ok(Self { kind, name })
     }
 
+    pub(crate) fn is_set(&self) -> bool {
+        self.kind == CollectionKind::Set
+    }
+
     /// Takes the parameter `map` or `set`.
     pub(crate) fn of(query: &mut Query) -> Result<Option<Self>, Problem> {
         match (query.bytes("map"), query.bytes("set")) {

@@ -77,6 +77,7 @@ pub(super) async fn delete_prefix(
     let empty = ["prefix", "start", "end"]
         .into_iter()
         .find(|it| query.clone().bytes(it).is_some_and(|it| it.is_empty()));
+    let names_confirm = query.clone().bytes("confirm").is_some();
     let (mut bounds, mut is_confirmed) = (Bounds::of(&mut query)?, query.consent("confirm")?);
     query.end()?;
     headers::refuse_conditions(&head.headers, "delete each key with its own condition")?;
@@ -88,6 +89,11 @@ pub(super) async fn delete_prefix(
             return Err(Problem::invalid(format!(
                 "`{name}` is empty: leave it out to delete the whole map or set"
             )));
+        }
+        if names_confirm && !is_confirmed {
+            return Err(Problem::invalid(
+                "`confirm` is not `true`: leave it out to delete from the map or set",
+            ));
         }
         (bounds, is_confirmed) = (bounds.within(collection)?, true);
     }

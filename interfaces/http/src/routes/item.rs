@@ -39,7 +39,7 @@ pub(super) struct Item {
     /// The key in base64.
     key_base64: Option<String>,
     /// The value of a `put`, or what an `append` adds. Either this field or `value_base64` is
-    /// required.
+    /// required, except in a set.
     value: Option<String>,
     /// The same in base64.
     value_base64: Option<String>,
@@ -303,7 +303,11 @@ impl Item {
             return Err(Problem::invalid(message));
         }
         let key = self.take_key()?;
+        let is_member = self.collection.as_ref().is_some_and(Collection::is_set);
         let value = match op {
+            Op::Put if is_member && self.value.is_none() && self.value_base64.is_none() => {
+                Bytes::new()
+            }
             Op::Put | Op::Append => json::read("value", self.value, self.value_base64)?,
             Op::Check | Op::Get | Op::Delete | Op::Incr | Op::Expire => Bytes::new(),
         };

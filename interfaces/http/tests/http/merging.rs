@@ -76,6 +76,18 @@ fn the_keys_of_a_collection_are_its_fields() {
 }
 
 #[test]
+fn members_in_a_body_need_no_value() {
+    let (_setup, mut http) = shop();
+    let items = br#"{"items": [{"op": "put", "key": "a"}]}"#;
+    http.send("POST", "/v1/sets/shop/s:batch", &JSON, items)
+        .expect(200);
+    http.send("POST", "/v1/sets/shop/s:put", &JSON, br#"{"key": "b"}"#);
+    assert_eq!(keys(&mut http, "/v1/sets/shop/s"), json!(["a", "b"]));
+    let deleted = http.send("DELETE", "/v1/sets/shop/s?confirm=true", &[], b"");
+    assert_eq!(deleted.json()["deleted"], 2);
+}
+
+#[test]
 fn refusals_say_why() {
     let (setup, mut http) = shop();
     let (other, large) = ("need a merging keyspace", "x".repeat(300_000));
@@ -93,6 +105,9 @@ fn refusals_say_why() {
         ("DELETE", "maps/shop/a/", "", 400, "empty"),
         ("DELETE", "maps/shop/a?end=", "", 400, "empty"),
         ("DELETE", "maps/shop/a?prefix=", "", 400, "empty"),
+        ("DELETE", "maps/shop/a?confirm=false", "", 400, "`confirm`"),
+        ("DELETE", "sets/shop/a?confirm=", "", 400, "`confirm`"),
+        ("POST", "maps/shop/a:put", r#"{"key": "b"}"#, 400, "`value`"),
         ("POST", "maps/shop/a:delete", r#"{"key": ""}"#, 400, "empty"),
         ("PUT", "sets/shop/a/b", "1", 400, "no value"),
         ("PUT", "kv/shop/a", "1", 400, "only maps and sets"),
