@@ -91,7 +91,9 @@ pub struct PartitionCopy {
     quorums: Quorums,
     /// The old replicas to ask, the best first. This node's own comes first if it is one of them.
     order: Vec<usize>,
-    /// The number of this node's own replica, if it may hold something.
+    /// The number of this node's own replica.
+    own_number: Option<usize>,
+    /// The same, unless the present page is copied without asking that replica.
     own: Option<usize>,
     /// Whether the keys are those of chunks.
     is_of_chunks: bool,
@@ -153,13 +155,14 @@ struct OpenKey {
 }
 
 impl PartitionCopy {
-    /// Creates a copy from a quorum of the old replicas. `own` is this node's replica, or `None` if
-    /// it holds nothing. The copy begins with [`resume`](Self::resume).
+    /// Creates a copy from a quorum of the old replicas. `own` is this node's replica, or `None` to
+    /// never ask it. The copy begins with [`resume`](Self::resume).
     pub fn new(quorums: Quorums, own: Option<usize>) -> Self {
         let is_old = own.is_some_and(|own| quorums.all().contains(own));
         Self {
             quorums,
             order: Vec::new(),
+            own_number: own,
             own,
             is_of_chunks: false,
             chosen: ReplicaSet::EMPTY,
@@ -176,6 +179,12 @@ impl PartitionCopy {
             state: CopyState::Working,
             effects: VecDeque::new(),
         }
+    }
+
+    /// Copies the first page without asking the own replica, which holds nothing yet.
+    pub fn into_empty(mut self) -> Self {
+        self.own = None;
+        self
     }
 
     /// Makes this a copy of chunks. They have no proposers. Each replica notes independently to
@@ -419,7 +428,15 @@ impl PartitionCopy {
             }
         }
         match limit {
-            Some(limit) => self.at = Some(limit),
+            Some(limit) => {
+                self.at = Some(limit);
+                // The own replica gets inserts too. Unless it is asked again, they would all be
+                // fetched, and the copy might never catch up with them.
+                self.own = self.own_number;
+                let is_used_up = |feed: &Feed| feed.is_complete && feed.entries.is_empty();
+                self.feeds
+                    .retain(|replica, feed| Some(*replica) != self.own || !is_used_up(feed));
+            }
             None => self.state = CopyState::Done,
         }
         let count = found.len();

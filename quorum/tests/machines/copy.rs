@@ -47,6 +47,34 @@ fn view(state: u8) -> Option<View> {
     })
 }
 
+/// Answers a request for a page. Without `has_digests`, the replica sends none.
+fn page(held: &Held, after: Option<Key>, digest_only: bool, has_digests: bool) -> ReplicaPage {
+    let mut rest = held.iter().filter(|(key, _)| Some(*key) > after.as_ref());
+    let pages = if digest_only {
+        PAGES_IN_DIGEST as usize
+    } else {
+        1
+    };
+    let entries = rest
+        .by_ref()
+        .take(PAGE * pages)
+        .map(|(key, view)| PageEntry {
+            partition: PartitionId(0),
+            key: key.clone(),
+            view: view.clone(),
+        });
+    let page = ReplicaPage {
+        entries: entries.collect(),
+        done: rest.next().is_none(),
+        digest: None,
+    };
+    if digest_only && has_digests {
+        page.into_digest()
+    } else {
+        page
+    }
+}
+
 /// What a copy did.
 #[derive(PartialEq, Debug, Default)]
 struct Work {
@@ -83,29 +111,12 @@ fn interrupted_copy(replicas: &[Held; 2], has_digests: bool, interrupt: usize) -
                 digest_only,
                 ..
             } => {
-                let held = replicas[replica].iter();
-                let mut rest = held.filter(|(key, _)| Some(*key) > after.as_ref());
-                let limit = PAGE
-                    * if digest_only {
-                        PAGES_IN_DIGEST as usize
-                    } else {
-                        1
-                    };
-                let entries = rest.by_ref().take(limit).map(|(key, view)| PageEntry {
-                    partition: PartitionId(0),
-                    key: key.clone(),
-                    view: view.clone(),
-                });
-                let mut page = ReplicaPage {
-                    entries: entries.collect(),
-                    done: rest.next().is_none(),
-                    digest: None,
-                };
-                if digest_only && has_digests {
-                    page = page.into_digest()
+                let page = page(&replicas[replica], after, digest_only, has_digests);
+                work.listed += if page.digest.is_none() {
+                    page.entries.len()
                 } else {
-                    work.listed += page.entries.len()
-                }
+                    0
+                };
                 copy.take_page(replica, Some(page));
             }
             CopyEffect::Install { key, request } => {
@@ -208,5 +219,51 @@ fn stale_source_of_blocks_is_followed_by_another() {
             CopyEffect::Install { key, .. } => copy.take_stored(&key, true),
             other => panic!("{other:?}"),
         }
+    }
+}
+
+#[test]
+fn a_copy_ends_although_keys_are_inserted_as_fast_as_it_installs_them() {
+    let new = || PartitionCopy::new(Quorums::majority(2), Some(2));
+    for (case, mut copy, mut own_failures) in [
+        ("its own last page", new(), 0),
+        ("a failure of its own page", new(), 1),
+        ("an empty replica", new().into_empty(), 0),
+        ("blocks that bring nothing", new().in_bulk(), 1),
+    ] {
+        let mut replicas = [held(&[1; 10]), held(&[1; 10]), Held::new()];
+        copy.resume(vec![0, 1]);
+        let mut installed = 0;
+        while let Some(effect) = copy.poll() {
+            match effect {
+                CopyEffect::Page { replica: 2, .. } if own_failures > 0 => {
+                    own_failures -= 1;
+                    copy.take_page(2, None);
+                }
+                CopyEffect::Page {
+                    replica,
+                    after,
+                    digest_only,
+                    ..
+                } => {
+                    let page = page(&replicas[replica], after, digest_only, true);
+                    copy.take_page(replica, Some(page));
+                }
+                CopyEffect::Blocks { .. } => copy.take_blocks(BlocksOutcome::Refused),
+                CopyEffect::Install { key: copied, .. } => {
+                    assert!(copied < key(10), "{case}: it has {copied:?} already");
+                    let plain = view(1).expect("it is present");
+                    for held in &mut replicas {
+                        held.insert(key(10 + installed), plain.clone());
+                    }
+                    replicas[2].insert(copied.clone(), plain);
+                    installed += 1;
+                    copy.take_stored(&copied, true);
+                }
+                other => panic!("{case}: {other:?}"),
+            }
+        }
+        assert_eq!((copy.state(), installed), (CopyState::Done, 10), "{case}");
+        assert_eq!(replicas[2], replicas[0], "{case}");
     }
 }

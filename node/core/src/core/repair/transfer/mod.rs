@@ -404,8 +404,10 @@ impl Transfers {
         flight.settled.clear();
         let own = flight.list.number_of(cx.me);
         let is_bulk = !keyspace.is_chunks() && cx.has_version(Version::BLOCKS);
-        let own = own.filter(|own| is_bulk || flight.old.all().contains(*own) || has_any());
-        let copy = PartitionCopy::new(flight.old, own);
+        let mut copy = PartitionCopy::new(flight.old, own);
+        if own.is_some_and(|own| !is_bulk && !flight.old.all().contains(own) && !has_any()) {
+            copy = copy.into_empty();
+        }
         flight.copy = if is_bulk {
             copy.in_bulk()
         } else if keyspace.is_chunks() {
