@@ -7,7 +7,6 @@ use dunlin_client::{
     Client, Consistency, KeyPrefix, KeyspaceSettings, KeyspaceStatus, Serial, Setting,
 };
 use dunlin_node::admin::Obstacles;
-use dunlin_protocol::availability::level_warning;
 use dunlin_protocol::forms::parse_duration_or_zero;
 use dunlin_protocol::{Forbidden, NodeList, Right, Status, Topology};
 use serde_json::{Value, json};
@@ -271,7 +270,7 @@ pub(crate) async fn run(
             if survived && !rule::survives_region(&client.topology(), &name) {
                 say("warning: the new replicas replace `--survive region`. To keep it, name both");
             }
-            note_default_levels(client, &name);
+            rule::note_default_levels(client, &name);
             if !regional.is_empty() || plain.iter().any(|it| matches!(it, Setting::Replicas(_))) {
                 rule::note_shortfalls(&client.topology(), &name);
             }
@@ -325,7 +324,7 @@ async fn create(
     let tokens = tokens_for(client, name).await;
     let client = &client.in_keyspace(name).pinned();
     client.create_keyspace_with(name, settings).await?;
-    note_default_levels(client, name);
+    rule::note_default_levels(client, name);
     rule::note_shortfalls(&client.topology(), name);
     if rule::survives_region(&client.topology(), name) && !settings.extended.regions.survives_region
     {
@@ -336,28 +335,6 @@ async fn create(
     note_tokens(&tokens);
     let line = format!("created the keyspace `{name}`");
     output.result(&line, [("keyspace", name.into())])
-}
-
-/// Warns if the default levels need every replica in a region, or are local in name only.
-fn note_default_levels(client: &Client, name: &str) {
-    let topology = client.topology();
-    let Some(keyspace) = topology.keyspace_named(name) else {
-        return;
-    };
-    let levels = client.default_levels(keyspace.id);
-    if let Some(warning) = level_warning(&topology, keyspace, levels) {
-        say(&format!("warning: {warning}"));
-    }
-    if levels.write == Some(Consistency::LocalQuorum)
-        && let Some(rule) = topology.replication(keyspace.id)
-        && rule.serial == Serial::Global
-        && rule.regions.len() != 1
-        && topology.regions().len() > 1
-    {
-        say(
-            "note: with `--serial global`, writes that default to local-quorum run at each-quorum. Local writes need `--serial REGION`, or a keyspace created with `--serial off`",
-        );
-    }
 }
 
 /// An outage of `system` must not block keyspace changes.

@@ -1,9 +1,10 @@
 //! `--replicas` and `--serial` of a keyspace, as they are typed and shown.
 
-use dunlin_client::{RegionSettings, Replication, Serial, Topology};
+use dunlin_client::{Client, Consistency, RegionSettings, Replication, Serial, Topology};
 use dunlin_membership::abridge;
 use dunlin_node::admin::regions::shortfalls;
 use dunlin_protocol::MAX_REPLICAS;
+use dunlin_protocol::availability::level_warning;
 use dunlin_protocol::forms::{parse_integer, trim, unquote};
 
 use crate::cli::failure::Failure;
@@ -108,6 +109,28 @@ pub(crate) fn check_keeps_home(
 pub(crate) fn note_shortfalls(topology: &Topology, name: &str) {
     for note in shortfalls(topology, topology.keyspace_named(name)) {
         say(&format!("warning: {note}"));
+    }
+}
+
+/// Warns if the default levels need every replica in a region, or are local in name only.
+pub(crate) fn note_default_levels(client: &Client, name: &str) {
+    let topology = client.topology();
+    let Some(keyspace) = topology.keyspace_named(name) else {
+        return;
+    };
+    let levels = client.default_levels(keyspace.id);
+    if let Some(warning) = level_warning(&topology, keyspace, levels) {
+        say(&format!("warning: {warning}"));
+    }
+    if levels.write == Some(Consistency::LocalQuorum)
+        && let Some(rule) = topology.replication(keyspace.id)
+        && rule.serial == Serial::Global
+        && rule.regions.len() != 1
+        && topology.regions().len() > 1
+    {
+        say(
+            "note: with `--serial global`, writes that default to local-quorum run at each-quorum. Local writes need `--serial REGION`, or a keyspace created with `--serial off`",
+        );
     }
 }
 
