@@ -428,15 +428,7 @@ impl PartitionCopy {
             }
         }
         match limit {
-            Some(limit) => {
-                self.at = Some(limit);
-                // The own replica gets inserts too. Unless it is asked again, they would all be
-                // fetched, and the copy might never catch up with them.
-                self.own = self.own_number;
-                let is_used_up = |feed: &Feed| feed.is_complete && feed.entries.is_empty();
-                self.feeds
-                    .retain(|replica, feed| Some(*replica) != self.own || !is_used_up(feed));
-            }
+            Some(limit) => self.at = Some(limit),
             None => self.state = CopyState::Done,
         }
         let count = found.len();
@@ -451,9 +443,16 @@ impl PartitionCopy {
         if count > 0 {
             self.lacks_most = 2 * self.open.len() > count;
         }
-        if !self.open.is_empty() {
-            self.state = CopyState::Working;
+        if self.open.is_empty() {
+            return;
         }
+        if self.state == CopyState::Working {
+            // The own replica gets inserts too. Unless it is asked again, they would all be
+            // fetched, and the copy might never catch up with them.
+            self.own = self.own_number;
+            self.feeds.retain(|replica, _| Some(*replica) != self.own);
+        }
+        self.state = CopyState::Working;
     }
 
     /// Decides how this node gets a key.

@@ -225,13 +225,19 @@ fn stale_source_of_blocks_is_followed_by_another() {
 #[test]
 fn a_copy_ends_although_keys_are_inserted_as_fast_as_it_installs_them() {
     let new = || PartitionCopy::new(Quorums::majority(2), Some(2));
-    for (case, mut copy, mut own_failures) in [
-        ("its own last page", new(), 0),
-        ("a failure of its own page", new(), 1),
-        ("an empty replica", new().into_empty(), 0),
-        ("blocks that bring nothing", new().in_bulk(), 1),
+    for (case, mut copy, mut own_failures, later_keys) in [
+        ("its own last page", new(), 0, 0),
+        ("a key after the inserts", new(), 0, 1),
+        ("pages after the inserts", new(), 0, 3 * PAGE),
+        ("a failure of its own page", new(), 1, 0),
+        ("an empty replica", new().into_empty(), 0, 0),
+        ("blocks that bring nothing", new().in_bulk(), 1, 0),
     ] {
-        let mut replicas = [held(&[1; 10]), held(&[1; 10]), Held::new()];
+        let mut states = [0; KEYS];
+        states[KEYS - later_keys..].fill(1);
+        let own = held(&states);
+        states[..10].fill(1);
+        let mut replicas = [held(&states), held(&states), own];
         copy.resume(vec![0, 1]);
         let mut installed = 0;
         while let Some(effect) = copy.poll() {
