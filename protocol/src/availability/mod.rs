@@ -2,7 +2,7 @@
 //!
 //! `dunlin status`, the console and `/readyz` all take their answer from here. [`Reports`] says
 //! which replicas a coordinator can use, [`Coverage`] counts the partitions that can serve a level,
-//! and [`Availability`] puts that into words. Only [`Quorums`](crate::Quorums) counts replicas.
+//! and [`Availability`] puts that into words. [`Survival`] says which failures a keyspace survives.
 //! Nothing here decides a request.
 
 mod consequences;
