@@ -213,10 +213,11 @@ def table(rows: Rows, against: Rows | None = None) -> list[str]:
     return [f"| {' | '.join(line)} |" for line in lines]
 
 
-def check(program: str) -> None:
+def check(program: str, turns: int) -> None:
     """Fails if an operation under load takes a tenth more instructions than counts.json says."""
-    rows = instructions(program, WORKS, ["256 clients"], None)
-    counted = {work: round(counts["Instructions"]) for (work, _), counts in rows.items()}
+    # Scheduling decides how many requests share a packet, so one run can be off by 4%.
+    runs = [instructions(program, WORKS, ["256 clients"], None) for _ in range(turns)]
+    counted = {it[0]: round(median(run[it]["Instructions"] for run in runs)) for it in runs[0]}
     recorded = json.loads(LIMITS.read_text())
     print(f"instructions: {json.dumps(counted)}\nrecorded:     {json.dumps(recorded)}")
     if risen := [it for it in WORKS if counted[it] > recorded[it] * TOLERATED_RISE]:
@@ -231,12 +232,12 @@ def main() -> None:
     parser.add_argument("--only", choices=["callgrind", "perf"], help="use one tool")
     parser.add_argument("--works", nargs="+", choices=WORKS, default=WORKS)
     parser.add_argument("--loads", nargs="+", choices=LOADS, default=list(LOADS))
-    parser.add_argument("--turns", type=int, default=3, help="runs of each program under perf")
+    parser.add_argument("--turns", type=int, default=3, help="runs under perf, or for --check")
     parser.add_argument("--profiles", type=Path, help="keep callgrind's profiles in this folder")
     options = parser.parse_args()
     programs = [os.path.realpath(it) for it in [options.program, options.against] if it]
     if options.check:
-        return check(programs[0])
+        return check(programs[0], options.turns)
     if options.profiles:
         options.profiles.mkdir(parents=True, exist_ok=True)
     results: list[Rows] = [{} for _ in programs]
