@@ -87,7 +87,12 @@ class Comparison:
                 self.run(OURS, work, seconds=1)
             elif time.monotonic() > end:
                 return
-            told = self.run(THEIRS, work, seconds=min(self.sizes.peer_seconds, max(seconds, 1)))
+            try:
+                told = self.run(THEIRS, work, seconds=min(self.sizes.peer_seconds, max(seconds, 1)))
+            except subprocess.CalledProcessError:
+                # A cold JVM can be too slow to store the keys that compare-and-set needs.
+                print(f"warm-up of the peer: {work} failed", flush=True)
+                continue
             print(f"warm-up of the peer: {work}, {told['per_second']:,.0f}/s", flush=True)
 
     def fill_page_cache(self) -> None:

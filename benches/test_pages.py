@@ -1,16 +1,18 @@
 """Checks what `compare.py` publishes, without measuring anything."""
 
 import signal
+import subprocess
 import sys
 from dataclasses import asdict, replace
 from pathlib import Path
 from typing import Any
 
 import compare
+import database_parts
 import pages
 import pytest
 import results
-from plan import QUICK, Sizes, ratio, row
+from plan import QUICK, Plan, Sizes, ratio, row
 from results import Result
 
 JOIN = Result("a" * 40, "b" * 64, None, "2-core VM", asdict(Sizes()), False, 1, {"rate": 1234})
@@ -83,3 +85,20 @@ def test_a_part_may_fail_or_hang() -> None:
     assert not compare.isolated(lambda: sys.exit("failed"), minutes=1)
     assert not compare.isolated(signal.pause, minutes=0.001)
     assert compare.isolated(lambda: None, minutes=1)
+
+
+def test_the_warm_up_continues_after_a_run_of_the_peer_fails(monkeypatch: Any) -> None:
+    runs = []
+
+    def run(store: int, work: str, **_: object) -> dict[str, int]:
+        if store == database_parts.THEIRS:
+            runs.append(work)
+            if work == "cas":
+                raise subprocess.CalledProcessError(1, "peer-load")
+        return {"per_second": 1}
+
+    no_cluster: Any = None
+    both = database_parts.Comparison(Plan("dunlin", None, QUICK), no_cluster, "cassandra", {})
+    monkeypatch.setattr(both, "run", run)
+    both.warm_up(["cas", "serial"], seconds=0)
+    assert runs == ["load", "cas", "serial"]
