@@ -212,6 +212,12 @@ impl Outcome {
             && self.number == Some(u16::from(Status::ValueTooLarge).into())
     }
 
+    /// Returns whether a plain write has met a higher stamp, and may have lost to a write that
+    /// ended before it began (docs/protocol.md 1.4).
+    pub fn is_superseded(&self) -> bool {
+        self.message.starts_with(crate::phrase::SUPERSEDED)
+    }
+
     /// Creates an outcome with only a status.
     pub fn of(status: Status) -> Self {
         Self {

@@ -13,6 +13,9 @@ pub const LEFT_CLUSTER: &str = "left the cluster: the data directory can be dele
 /// The same for a node that was removed in its absence. A peer that refuses a node with these words
 /// knows that the node was a member of its own topology.
 pub const REMOVED: &str = "was removed from the cluster";
+/// Begins the message of a plain write that has met a higher stamp, and may have lost to an earlier
+/// write. Nodes send it to clients of other builds, so it never changes.
+pub const SUPERSEDED: &str = "superseded";
 
 // The simulator's operator reads these, as a person would.
 

@@ -84,6 +84,9 @@ impl Version {
     pub const SETTINGS: Self = Self(4);
     /// The version that brought typed [commands](crate::Command), and results in the lineage.
     pub const COMMANDS: Self = Self(4);
+    /// The version that brought chunks below a quorum, and deletes that name the version which they
+    /// remove.
+    pub const PLAIN_WRITES: Self = Self(5);
 
     /// Returns the newest version that both sides support, or `None` if there is none. Each pair
     /// has the oldest and the newest version of one side.
