@@ -325,7 +325,7 @@ def check_encryption(cluster: Cluster, old: Path, new: Path) -> None:
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--from", dest="commit", default="b4f6752c", help="the old release")
+    parser.add_argument("--from", dest="commit", default="64512fbd", help="the old release")
     parser.add_argument("--old", type=Path, help="the old program [default: build that commit]")
     parser.add_argument("--new", type=Path, help="the new program [default: build this tree]")
     parser.add_argument("--timeout", default="5s", help="time limit of each request [default: 5s]")

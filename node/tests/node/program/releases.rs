@@ -112,7 +112,7 @@ fn a_new_cluster_has_the_newest_version() {
 /// A node that goes back has to read what this binary stores before the finish.
 #[test]
 fn a_topology_is_stored_as_the_release_of_its_version_did() {
-    for release in ["2bbb64f", "01ec013d", "b4f6752c", "0.1.2"] {
+    for release in ["2bbb64f", "01ec013d", "b4f6752c", "0.1.2", "64512fbd"] {
         let home = unpack(release);
         let disk = FileDisk::open_to_read(home.path("d/n1/data"));
         let stored = load_blob(&disk, "TOPOLOGY").expect("valid").expect("there");
@@ -169,6 +169,12 @@ fn a_cluster_of_b4f6752c_opens_and_its_backup_and_tokens_work() {
 #[ignore = "long"]
 fn a_cluster_of_0_1_2_opens_and_its_backup_and_tokens_work() {
     cluster_opens_and_its_backup_and_tokens_work("0.1.2", 4);
+}
+
+#[test]
+#[ignore = "long"]
+fn a_cluster_of_64512fbd_opens_and_its_backup_and_tokens_work() {
+    cluster_opens_and_its_backup_and_tokens_work("64512fbd", 4);
 }
 
 fn cluster_opens_and_its_backup_and_tokens_work(release: &str, version: u32) {
