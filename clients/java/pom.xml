@@ -3,7 +3,7 @@
   <modelVersion>4.0.0</modelVersion>
   <groupId>dunlin</groupId>
   <artifactId>dunlin-client</artifactId>
-  <version>0.1.2</version>
+  <version>0.1.3</version>
   <description>Java client for the Dunlin key-value store</description>
   <licenses>
     <license><name>MIT</name></license>

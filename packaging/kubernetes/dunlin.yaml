@@ -203,7 +203,7 @@ spec:
               app.kubernetes.io/name: dunlin
       initContainers:
         - name: prepare
-          image: registry.example/dunlin:0.1.2
+          image: registry.example/dunlin:0.1.3
           command: [sh, /etc/dunlin/settings/prepare.sh]
           env:
             - name: POD
@@ -224,7 +224,7 @@ spec:
             - { name: scratch, mountPath: /tmp }
       containers:
         - name: dunlin
-          image: registry.example/dunlin:0.1.2
+          image: registry.example/dunlin:0.1.3
           args: [serve, --config, /var/lib/dunlin/node.toml]
           env:
             - { name: DUNLIN_CONTEXT, value: /etc/dunlin/settings/context.toml }

@@ -14,7 +14,7 @@ impl Version {
     /// The oldest version that this binary supports.
     pub const OLDEST: Self = Self(1);
     /// The newest version that this binary supports.
-    pub const NEWEST: Self = Self(4);
+    pub const NEWEST: Self = Self(5);
 
     /// The version that brought the [`Extension`](crate::Extension) of a topology.
     pub const EXTENSION: Self = Self(2);
@@ -84,8 +84,8 @@ impl Version {
     pub const SETTINGS: Self = Self(4);
     /// The version that brought typed [commands](crate::Command), and results in the lineage.
     pub const COMMANDS: Self = Self(4);
-    /// The version that brought chunks below a quorum, and deletes that name the version which they
-    /// remove.
+    /// The version that brought chunks below a quorum, deletes that name the version which they
+    /// remove, and retries that are recognized after a change of the default TTL.
     pub const PLAIN_WRITES: Self = Self(5);
 
     /// Returns the newest version that both sides support, or `None` if there is none. Each pair

@@ -25,7 +25,7 @@ from .errors import (
 from .merging import AsyncMap, AsyncSet, Map, Set
 from .results import Entry, Event, Written
 
-__version__ = "0.1.2"
+__version__ = "0.1.3"
 
 __all__ = [
     "AccessDenied",
