@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use dunlin_protocol::{Canary, CollectionKind, Consistency, Key, KeyspaceId, Status};
+use dunlin_protocol::{Canary, CollectionKind, Consistency, Key, KeyspaceId, Status, Version};
 
 use crate::changes::WatchRequest;
 use crate::client::Client;
@@ -85,6 +85,13 @@ impl Client {
     pub fn is_merging(&self, keyspace: KeyspaceId) -> bool {
         self.core.names().is_merging(keyspace)
     }
+
+    /// Returns whether the client's keyspace supports [`Write::seen_version`].
+    #[doc(hidden)]
+    pub fn has_seen_versions(&self) -> bool {
+        self.cluster_version() >= Version::PLAIN_WRITES
+            && self.keyspace_id().is_some_and(|it| self.is_merging(it))
+    }
 }
 
 fn filled(what: &str, bytes: impl IntoBytes) -> Result<Bytes, Error> {
@@ -117,8 +124,9 @@ impl Map {
         self.client.scan().within(self.prefix.clone())
     }
 
-    /// Lists the fields at the level of the deletes, and removes those. So a field that another
-    /// region has added meanwhile survives. This is not atomic: repeat it after an error.
+    /// Lists the fields at the level of the deletes, and removes the versions that it saw. So a
+    /// field that another region has added or updated meanwhile survives. Before cluster version 5,
+    /// only an added one does. This is not atomic: repeat it after an error.
     pub fn delete(&self) -> DeletePrefix {
         let cut = if Canary::DeleteCrossesNames.is_planted() {
             "x/map/".len()

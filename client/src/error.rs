@@ -5,7 +5,7 @@ use std::io;
 use dunlin_protocol::codec::DecodeError;
 use dunlin_protocol::frame::FrameError;
 use dunlin_protocol::message::ReplyBody;
-use dunlin_protocol::phrase::KEYSPACE_CHANGED;
+use dunlin_protocol::phrase::{KEYSPACE_CHANGED, SUPERSEDED};
 use dunlin_protocol::{
     Counts, InvalidTopology, Key, KeyError, KeyspaceId, OpId, Outcome, Stamp, Status, Topology,
 };
@@ -120,6 +120,13 @@ impl Error {
             if message.ends_with(KEYSPACE_CHANGED))
     }
 
+    /// Returns whether a plain write failed because its id, which the application chose, is older
+    /// than the key's version. An earlier attempt with that id may have been applied.
+    pub fn is_superseded(&self) -> bool {
+        matches!(self, Self::Refused { message, .. } | Self::Indefinite(InDoubt { message, .. })
+            if message.starts_with(SUPERSEDED))
+    }
+
     pub(crate) fn keyspace_changed(name: &str) -> Self {
         Self::refused(
             Status::UnknownKeyspace,
@@ -195,6 +202,8 @@ fn text(status: Status, message: &str) -> String {
             | Status::PreconditionFailed,
             message,
         ) => message.to_owned(),
+        // The id has not expired by its age.
+        (Status::OpExpired, message) if message.starts_with(SUPERSEDED) => message.to_owned(),
         (_, message) => format!("{} ({message})", status.sentence()),
     }
 }

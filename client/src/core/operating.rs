@@ -5,8 +5,8 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use dunlin_protocol::{
-    Consistency, Epoch, Millis, NodeId, OpId, Operation, Outcome, RegionalReceipt, RequestOptions,
-    Status, Version,
+    Action, Condition, Consistency, Epoch, Millis, NodeId, OpId, Operation, Outcome,
+    RegionalReceipt, RequestOptions, Stamp, Status, Version,
 };
 
 use super::asking::{too_old, unsent};
@@ -20,6 +20,8 @@ use crate::net::connection::Closed;
 pub(crate) enum Start {
     /// The operation itself.
     Singly,
+    /// The operation itself, a delete that removes no later version (docs/protocol.md 2.14).
+    Removing(Stamp),
     /// The owner of its [`WriteId`](crate::WriteId) may have made it.
     Remote { is_plain: bool },
     /// An automatic batch if possible.
@@ -73,6 +75,12 @@ impl Core {
         mut first: Start,
     ) -> Ended {
         operation.level = options.wire_level(&operation.action);
+        // The version travels as conditions, which must not make the level `serial`.
+        if let (Start::Removing(version), Action::Write { conditions, .. }) =
+            (&first, &mut operation.action)
+        {
+            conditions.extend([*version; 2].map(Condition::Version));
+        }
         let Some(observer) = &self.options.observer else {
             return self
                 .carry_out(operation, options, timeout, expires_at, first)

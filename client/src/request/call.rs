@@ -164,13 +164,14 @@ impl Call<'_> {
             operation.seen = draft.client.history_for_write().floor((keyspace, self.key));
         }
         let floor = operation.seen;
-        let start = match first {
-            Some(first) => Start::After(first),
-            None if draft.write_id.is_some() => Start::Remote {
+        let start = match (first, draft.seen_version) {
+            (Some(first), _) => Start::After(first),
+            (_, Some(version)) => Start::Removing(version),
+            _ if draft.write_id.is_some() => Start::Remote {
                 is_plain: WriteId::stays_plain(self.action),
             },
-            None if draft.may_batch => Start::InBatch,
-            None => Start::Singly,
+            _ if draft.may_batch => Start::InBatch,
+            _ => Start::Singly,
         };
         let mut ended = core
             .operate(operation, options, timeout, draft.expires_at, start)

@@ -24,7 +24,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
-use dunlin_protocol::{Action, Content, Key, KeyspaceId, OpId, Outcome, Status};
+use dunlin_protocol::{Action, Content, Key, KeyspaceId, OpId, Outcome, Stamp, Status};
 use dunlin_protocol::{Consistency, Millis, RequestOptions};
 use tokio::time::Instant;
 
@@ -76,6 +76,8 @@ struct Draft {
     receipt: Option<Slot>,
     refusal: Option<Refusal>,
     write_id: Option<Box<WriteId>>,
+    /// The highest version that a delete removes.
+    seen_version: Option<Stamp>,
     /// Whether a failed condition returns the current value.
     wants_current: bool,
     /// Whether the request may join an automatic batch. It may not if a batch has left it out.
@@ -105,6 +107,7 @@ impl Draft {
             receipt: None,
             refusal: None,
             write_id: None,
+            seen_version: None,
             wants_current: false,
             first: None,
             may_batch: true,
@@ -222,6 +225,16 @@ impl Draft {
 }
 
 impl Answer {
+    /// Returns the result of a write that has succeeded.
+    fn written(&self) -> Written {
+        Written {
+            version: self.outcome.version,
+            op_id: self.op_id,
+            number: self.outcome.number,
+            is_superseded: self.outcome.is_superseded(),
+        }
+    }
+
     /// Returns the value that was found, which may be read piece by piece.
     fn download(self, client: &Client, timeout: Duration) -> Option<Download> {
         let origin = Origin {

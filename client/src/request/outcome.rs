@@ -105,11 +105,7 @@ impl IntoFuture for OutcomeQuery {
 
 fn written_in(answer: Answer) -> Result<Option<Written>, Error> {
     match answer.outcome.status {
-        Status::Ok => Ok(Some(Written {
-            version: answer.outcome.version,
-            op_id: answer.op_id,
-            number: answer.outcome.number,
-        })),
+        Status::Ok => Ok(Some(answer.written())),
         Status::NotApplied => Ok(None),
         _ => Err(answer.into()),
     }

@@ -1,5 +1,6 @@
 //! What a request does for its session (docs/protocol.md 2.10).
 
+use dunlin_protocol::phrase::SUPERSEDED;
 use dunlin_protocol::{
     Action, Consistency, Key, KeyspaceId, Millis, Outcome, RequestOptions, Stamp, Status, Version,
 };
@@ -80,7 +81,11 @@ impl Draft {
                 return written;
             }
         }
-        let message = "the idempotency key or write id is older than a write that the session has seen, and cannot replace it: unless this was a retry, check the client's clock and write again with a new one";
+        let message = format!(
+            "{SUPERSEDED}: the idempotency key or write id is older than a write that the session \
+             has seen, and cannot replace it: unless this was a retry, check the client's clock \
+             and write again with a new one"
+        );
         Outcome::because(Status::OutcomeUnknown, message)
     }
 }

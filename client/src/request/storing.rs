@@ -254,6 +254,10 @@ impl Write {
 
     /// Sends the write, which carries no more than a request may have.
     pub(super) async fn send(mut self) -> Result<Written, Error> {
+        if self.draft.seen_version.is_some() {
+            // The version alone decides the stamp, so an id would add nothing.
+            (self.op_id, self.draft.write_id) = (OpId::ZERO, None);
+        }
         let (core, op_id) = (&self.draft.client.core, self.op_id);
         let is_early = |now: &_| {
             !op_id.is_zero() && Times::default().check_chosen(op_id, *now) == Err(Status::ClockSkew)
@@ -283,11 +287,7 @@ impl Write {
         let (client, timeout) = (self.draft.client.clone(), self.draft.timeout);
         let answer = self.draft.send(action, self.op_id).await?;
         match answer.outcome.status {
-            Status::Ok => Ok(Written {
-                version: answer.outcome.version,
-                op_id: answer.op_id,
-                number: answer.outcome.number,
-            }),
+            Status::Ok => Ok(answer.written()),
             Status::PreconditionFailed => {
                 let current = answer.outcome.version;
                 let found = match answer.outcome.content {

@@ -25,6 +25,9 @@ pub struct Written {
     /// The sum after an increment, or the length of the value after an append. `None` for other
     /// writes, and if a retry found the write applied and the number is no longer known.
     pub number: Option<i64>,
+    /// Whether a plain write has met a higher version, and may have lost to a write that ended
+    /// before it began. If the value still has to be stored, read the key and write again.
+    pub is_superseded: bool,
 }
 
 /// A write. Await it to get its version, or [`settle`](Self::settle) it.
@@ -346,6 +349,19 @@ impl Write {
     /// Applies the write only if the key has this version.
     pub fn if_version(self, version: Stamp) -> Self {
         self.condition(Condition::Version(version))
+    }
+
+    /// Lets a delete in a merging keyspace remove this version and older ones, but no later one.
+    /// The delete stays plain, and a repetition changes nothing. It needs cluster version 5.
+    pub fn seen_version(mut self, version: Stamp) -> Self {
+        let is_delete = matches!(self.mutation, Mutation::Delete);
+        if !is_delete || version.is_zero() || !self.draft.client.has_seen_versions() {
+            let why = "`seen_version` needs a delete, a version that was read, a merging keyspace \
+                       and cluster version 5";
+            self.draft.refuse(Status::InvalidArgument, why);
+        }
+        self.draft.seen_version = Some(version);
+        self
     }
 
     /// Applies the write only if the key has no value.

@@ -1,19 +1,21 @@
 //! `DeletePrefix`: scans the keys with a prefix, and deletes them in batches.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
 use dunlin_protocol::message::{Batch, Direction, ScanCursor};
-use dunlin_protocol::{Consistency, Key, Status};
+use dunlin_protocol::{Consistency, Key, Stamp, Status};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout_at};
 
 use crate::attempts::retries::Retries;
 use crate::client::Client;
 use crate::error::Error;
-use crate::request::{Batched, Started, Write};
+use crate::request::{Batched, Started, Write, Written};
 use crate::scan::{Pages, Scan};
 use crate::value::IntoBytes;
+use crate::value::found::Entry;
 use crate::{Boxed, boxed};
 
 /// Number of keys that are listed per request.
@@ -71,6 +73,8 @@ impl DeleteHooks for () {}
 pub struct DeleteReport {
     /// Number of keys that were deleted.
     pub deleted: u64,
+    /// How many of those deletes were [superseded](Written::is_superseded).
+    pub superseded: u64,
     /// The keys that could not be deleted.
     pub failed: Vec<(Key, Error)>,
     /// Why the remaining keys could not be listed.
@@ -103,7 +107,8 @@ impl Client {
     ///
     /// This is a scan with one delete per key, so it is not atomic: a key that is written meanwhile
     /// may or may not be deleted. The work is [pinned](Self::pinned) to one keyspace, and runs in
-    /// the [background](Self::background).
+    /// the [background](Self::background). In a merging keyspace, each delete removes only the
+    /// [version that was listed](Write::seen_version).
     ///
     /// A key gets up to five attempts if its error is transient or a disk is full. The deletion
     /// stops when a key still fails, or when the future is dropped. Deletes that are in flight may
@@ -157,8 +162,7 @@ impl DeletePrefix {
             let mut pages = self.keys()?;
             while let Some(entries) = pages.next_with_retries().await? {
                 self.deletion.client.is_background |= !pages.is_over();
-                let mut keys = entries.into_iter().map(|entry| entry.key).collect();
-                hooks.listed(&mut keys);
+                let keys = self.deletion.list(entries, hooks);
                 if self.deletion.start(&keys, hooks).await < keys.len() {
                     return Ok(());
                 }
@@ -226,7 +230,9 @@ struct Deletion {
     deadline: Option<Instant>,
     /// A slice starts nothing new when only this much time is left.
     margin: Duration,
-    in_flight: JoinSet<(Key, Result<(), Error>)>,
+    /// The versions of the last page, if deletes can name them.
+    versions: BTreeMap<Key, Stamp>,
+    in_flight: JoinSet<(Key, Result<Written, Error>)>,
     report: DeleteReport,
 }
 
@@ -237,9 +243,20 @@ impl Deletion {
             consistency,
             deadline: None,
             margin: Duration::ZERO,
+            versions: BTreeMap::new(),
             in_flight: JoinSet::new(),
             report: DeleteReport::default(),
         }
+    }
+
+    /// Returns the keys of a page that are to be deleted.
+    fn list(&mut self, page: Vec<Entry>, hooks: &mut impl DeleteHooks) -> Vec<Key> {
+        if self.client.has_seen_versions() {
+            self.versions = page.iter().map(|it| (it.key.clone(), it.version)).collect();
+        }
+        let mut keys = page.into_iter().map(|it| it.key).collect();
+        hooks.listed(&mut keys);
+        keys
     }
 
     /// Deletes one sorted page at a time, and advances the cursor. Returns the scan's error.
@@ -258,8 +275,7 @@ impl Deletion {
             "the keys were not listed in time",
         ));
         while let Ok(page) = timeout_at(deadline, pages.advance()).await {
-            let mut keys = page?.into_iter().flatten().map(|it| it.key).collect();
-            hooks.listed(&mut keys);
+            let keys = self.list(page?.unwrap_or_default(), hooks);
             let started = self.start(&keys, hooks).await;
             self.drain_to(0, hooks).await;
             let has_failed = |key| self.report.failed.iter().any(|(failed, _)| failed == key);
@@ -330,8 +346,9 @@ impl Deletion {
     }
 
     fn write(&self, key: &Key) -> Write {
-        self.client
-            .delete(key.to_bytes())
+        let write = self.client.delete(key.to_bytes());
+        let seen = self.versions.get(key).copied().into_iter();
+        seen.fold(write, Write::seen_version)
             .consistency(self.consistency)
     }
 
@@ -350,7 +367,10 @@ impl Deletion {
                 joined.unwrap_or_else(|error| std::panic::resume_unwind(error.into_panic()));
             hooks.ended(&key, result.as_ref().err());
             match result {
-                Ok(()) => self.report.deleted += 1,
+                Ok(written) => {
+                    self.report.deleted += 1;
+                    self.report.superseded += u64::from(written.is_superseded);
+                }
                 Err(error) => self.report.failed.push((key, error)),
             }
         }
@@ -364,7 +384,11 @@ impl Deletion {
 
 /// Sends a delete. A full disk refuses deletes until its compactions have caught up, so they are
 /// retried. A slice leaves all other retries to its caller.
-async fn delete(write: Write, batched: Started, deadline: Option<Instant>) -> Result<(), Error> {
+async fn delete(
+    write: Write,
+    batched: Started,
+    deadline: Option<Instant>,
+) -> Result<Written, Error> {
     let left = || deadline.map(|it| it.saturating_duration_since(Instant::now()));
     let mut retries = Retries::default();
     let (mut doubt, mut batched) = (None, Some(batched.settle().await));
@@ -376,7 +400,7 @@ async fn delete(write: Write, batched: Started, deadline: Option<Instant>) -> Re
             None => in_time(write.clone()).await,
         };
         let Err(error) = ended else {
-            return Ok(());
+            return ended;
         };
         if error.is_indefinite() {
             doubt = Some(error.clone());

@@ -93,7 +93,8 @@ impl Route {
 fn is_serial(operation: &Operation, topology: &Topology) -> bool {
     let keyspace = topology.keyspace(operation.keyspace);
     let level = keyspace.map(|it| operation.level_in(it));
-    operation.action.is_conditional() || operation.level.or(level) == Some(Level::Serial)
+    operation.action.is_conditional() && !topology.is_serial_off(operation.keyspace)
+        || operation.level.or(level) == Some(Level::Serial)
 }
 
 #[cfg(test)]

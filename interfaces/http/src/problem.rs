@@ -52,6 +52,10 @@ pub(crate) struct Problem {
     /// is unknown only because an earlier request may have used the same `Idempotency-Key`.
     #[serde(skip_serializing_if = "Option::is_none")]
     refused_with: Option<&'static str>,
+    /// `true` if a plain write has met a higher version, and may have lost to a write that ended
+    /// before it began. In an error, that is why its id was refused.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    superseded: Option<bool>,
     /// The current value, if a condition failed and the request asked for it.
     #[serde(skip_serializing_if = "Option::is_none")]
     current: Option<Current>,
@@ -332,6 +336,7 @@ impl From<Error> for Problem {
             alive: is_counted.then_some(counts.alive),
             operation_id,
             refused_with: None,
+            superseded: error.is_superseded().then_some(true),
             current: shown,
             failed: None,
             cursor: None,

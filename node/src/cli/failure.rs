@@ -123,10 +123,13 @@ impl From<io::Error> for Failure {
 
 impl From<AdminError> for Failure {
     fn from(error: AdminError) -> Self {
-        let failure = Self::new(error.status(), error.to_string());
+        let mut failure = Self::new(error.status(), error.to_string());
         let AdminError::Request(error) = error else {
             return failure;
         };
+        if error.is_superseded() {
+            failure = failure.fact("superseded", true);
+        }
         match error {
             Error::Precondition { current, .. } if current.is_zero() => failure,
             Error::Precondition { current, .. } => failure.fact("version", current.to_string()),

@@ -144,6 +144,7 @@ impl Client {
                     version: op_id,
                     op_id,
                     number: None,
+                    is_superseded: false,
                 })),
                 Some(Attempted::Failed(error)) => Batched::Done(Err(*error)),
                 // A write in doubt cannot wait for its caller: its id ages, and it needs an answer.
@@ -183,6 +184,7 @@ impl Write {
             && BatchItem::fits(&draft.key, &self.mutation)
             && self.conditions.is_empty()
             && self.op_id.is_zero()
+            && draft.seen_version.is_none()
             && draft.mistake.is_none()
             && (1..=Key::MAX_LEN).contains(&draft.key.len())
     }

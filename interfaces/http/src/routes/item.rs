@@ -68,6 +68,9 @@ pub(super) struct Item {
     attributes: Option<BTreeMap<String, String>>,
     /// The same as a list, in which names may repeat. It takes precedence over `attributes`.
     exact_attributes: Option<Vec<Attribute>>,
+    /// Lets a `delete` in a merging keyspace remove this version and older ones, but no later one.
+    /// It needs cluster version 5.
+    seen_version: Option<String>,
     /// Writes only if the key has this version.
     if_version: Option<String>,
     /// Writes only if the key has this value.
@@ -142,6 +145,9 @@ pub(super) struct ItemResult<'a> {
     #[serde(serialize_with = "as_text")]
     #[schema(value_type = Option<String>)]
     version: Stamp,
+    /// Like the header `Dunlin-Superseded`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    superseded: Option<bool>,
     /// When the value that was read expires, in milliseconds since 1970. Missing if it never does.
     #[serde(skip_serializing_if = "Option::is_none")]
     expires_at_millis: Option<u64>,
@@ -175,6 +181,7 @@ impl<'a> ItemResult<'a> {
             status: 204,
             number: written.number,
             version: written.version,
+            superseded: written.is_superseded.then_some(true),
             ..Self::default()
         }
     }
@@ -341,9 +348,15 @@ impl Item {
         if let Some(ttl) = self.ttl_if_new {
             write = write.ttl_if_new(duration("ttl_if_new", &ttl)?);
         }
-        if let Some(version) = self.if_version {
-            let wrong = |error| Problem::invalid(format!("`if_version`: {error}"));
-            write = write.if_version(version.parse::<Stamp>().map_err(wrong)?);
+        if let Some(text) = self.seen_version {
+            if !client.has_seen_versions() {
+                let message = "`seen_version` needs a merging keyspace and cluster version 5";
+                return Err(Problem::invalid(message));
+            }
+            write = write.seen_version(version("seen_version", &text)?);
+        }
+        if let Some(text) = self.if_version {
+            write = write.if_version(version("if_version", &text)?);
         }
         if self.if_value.is_some() || self.if_value_base64.is_some() {
             write = write.if_value(json::read("if_value", self.if_value, self.if_value_base64)?);
@@ -383,7 +396,7 @@ impl Item {
         let has_value = self.value.is_some() || self.value_base64.is_some();
         let has_old = self.if_value.is_some() || self.if_value_base64.is_some();
         let writes = &[Put, Delete, Incr, Append, Expire][..];
-        let fields: [(&str, bool, &[Op]); 16] = [
+        let fields: [(&str, bool, &[Op]); 17] = [
             ("value", has_value, &[Put, Append]),
             ("by", self.by.is_some(), &[Incr]),
             ("min", self.min.is_some(), &[Incr]),
@@ -391,6 +404,7 @@ impl Item {
             ("max_len", self.max_len.is_some(), &[Append]),
             ("ttl", self.ttl.is_some(), &[Put, Incr, Append, Expire]),
             ("ttl_if_new", self.ttl_if_new.is_some(), &[Incr, Append]),
+            ("seen_version", self.seen_version.is_some(), &[Delete]),
             ("if_version", self.if_version.is_some(), writes),
             ("if_value", has_old, writes),
             ("if_absent", self.if_absent, writes),
@@ -410,6 +424,11 @@ impl Item {
             None => Ok(()),
         }
     }
+}
+
+fn version(name: &str, text: &str) -> Result<Stamp, Problem> {
+    text.parse()
+        .map_err(|error| Problem::invalid(format!("`{name}`: {error}")))
 }
 
 fn duration(name: &str, text: &str) -> Result<Duration, Problem> {

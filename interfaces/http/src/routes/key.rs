@@ -22,7 +22,7 @@ use super::openapi::{
     WithWriteId,
 };
 use super::value;
-use super::write::Plan;
+use super::write::{Plan, superseded};
 use super::{App, TIMEOUT, json_response};
 use crate::problem::{Problem, etag};
 use crate::receipt;
@@ -245,7 +245,8 @@ pub(super) async fn put(
         } else {
             StatusCode::NO_CONTENT
         };
-        (status, [(ETAG, etag(done.version))]).into_response()
+        let tag = [(ETAG, etag(done.written.version))];
+        (status, superseded(done.written), tag).into_response()
     });
     Ok(receipt::show(answer, receipt, &client))
 }
@@ -325,7 +326,8 @@ pub(super) async fn delete(
     let client = session::enter(&head.extensions, plan.deadline.bound(client).await??);
     let (write, mut receipt) = (client.delete(&plan.key), None);
     let done = plan.carry_out(&client, write, &mut receipt).await;
-    let answer = done.map(|_| StatusCode::NO_CONTENT.into_response());
+    let answer =
+        done.map(|it| (StatusCode::NO_CONTENT, superseded(it.written), ()).into_response());
     Ok(receipt::show(answer, receipt, &client))
 }
 

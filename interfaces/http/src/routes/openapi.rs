@@ -285,8 +285,12 @@ fn complete(document: &mut Value) {
     });
     let paths = &mut document["paths"];
     paths["/v1/keyspaces"]["get"]["operationId"] = "list_keyspaces".into();
-    paths["/v1/kv/{keyspace}:{op}"]["post"]["responses"]["200"]["headers"] = headers.clone();
     paths["/v1/kv/{keyspace}:transact"]["post"]["responses"]["200"]["headers"] = headers.clone();
+    headers["Dunlin-Superseded"] = header(
+        "`true` if a plain write has met a higher version, and may have lost to a write that ended \
+         before it began",
+    );
+    paths["/v1/kv/{keyspace}:{op}"]["post"]["responses"]["200"]["headers"] = headers.clone();
     let key = &mut paths["/v1/kv/{keyspace}/{key}"];
     key["delete"]["responses"]["204"]["headers"] = headers.clone();
     headers["ETag"] = header("The new version, in quotes");

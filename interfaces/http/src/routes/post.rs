@@ -7,7 +7,7 @@ use axum::extract::{Request, State};
 use axum::http::header::CONTENT_TYPE;
 use axum::http::request::Parts;
 use axum::http::{HeaderMap, StatusCode};
-use axum::response::Response;
+use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use dunlin_client::Refusal;
 use dunlin_front::web::receive;
@@ -45,6 +45,9 @@ pub(super) struct Written {
     number: Option<i64>,
     /// The new version.
     version: String,
+    /// Like the header `Dunlin-Superseded`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    superseded: Option<bool>,
 }
 
 /// Carries out what the end of the address names.
@@ -239,10 +242,12 @@ pub(super) async fn write(
     let write = write.timeout(deadline.left()).report_refusal(&refusal);
     let (written, receipt) = receipt::send(write, wants_receipt).await;
     let answer = written.map(|written| {
-        json_response(&Written {
+        let body = json_response(&Written {
             number: written.number,
             version: written.version.to_string(),
-        })
+            superseded: written.is_superseded.then_some(true),
+        });
+        (super::write::superseded(written), body).into_response()
     });
     let answer = answer.map_err(|error| Problem::of_write(error, &refusal, id));
     // The body keeps the memory, because a problem may show the current value.

@@ -6,7 +6,7 @@ use axum::http::request::Parts;
 use bytes::Bytes;
 use dunlin_client::{
     Client, Condition, Consistency, Error, Key, Level, Refusal, RegionalReceipt, Stamp, Status,
-    Write,
+    Write, Written,
 };
 use dunlin_front::Deadline;
 
@@ -29,9 +29,16 @@ pub(super) struct Plan {
 
 /// A write that was applied.
 pub(super) struct Done {
-    pub(super) version: Stamp,
+    pub(super) written: Written,
     /// Whether the key certainly had no value before.
     pub(super) is_new: bool,
+}
+
+/// Returns the header `Dunlin-Superseded`, if it applies to a write.
+pub(super) fn superseded(written: Written) -> Option<[(&'static str, &'static str); 1]> {
+    written
+        .is_superseded
+        .then_some([("dunlin-superseded", "true")])
 }
 
 impl Plan {
@@ -161,10 +168,7 @@ impl Plan {
             *receipt = told;
             let current = match ended {
                 Ok(written) => {
-                    return Ok(Done {
-                        version: written.version,
-                        is_new,
-                    });
+                    return Ok(Done { written, is_new });
                 }
                 Err(Error::Precondition { current, .. }) => current,
                 Err(error) => return Err(Problem::of_write(error, &refusal, self.id)),

@@ -10,7 +10,7 @@ use dunlin_client::{Client, Consistency, DeleteHooks, DeleteReport, Error, Key, 
 use serde_json::{Value, json};
 use tokio::task::JoinSet;
 
-use super::key::say_version;
+use super::key::{say_superseded, say_version};
 use super::terms::{RawTerms, Terms};
 use crate::cli::context::with_client;
 use crate::cli::failure::Failure;
@@ -246,6 +246,10 @@ impl Tracker {
                 .note(&format!("note: kept {keys} created after the count"));
         }
         self.progress.finish();
+        if report.superseded > 0 {
+            say_superseded(&counted(report.superseded, "delete"));
+            output.add("superseded_keys", report.superseded.into());
+        }
         let mut line = format!("deleted {}", counted(report.deleted, "key"));
         let Some(first) = report.error().cloned().map(Failure::from) else {
             return output.result(&line, [("deleted", report.deleted.into())]);

@@ -12,7 +12,7 @@ use super::values::{Input, for_json, hex, print, save, send};
 use crate::cli::context::with_client;
 use crate::cli::failure::Failure;
 use crate::cli::syntax::command::{Common, Comparison, Get, Outcome, Put};
-use crate::cli::terminal::output::{Output, done, json_bytes};
+use crate::cli::terminal::output::{Output, done, json_bytes, say};
 use crate::cli::terminal::progress::Meter;
 
 /// Default timeout of an outcome query, which may have to wait until no attempt can be in flight.
@@ -189,12 +189,23 @@ fn say_uploaded(uploaded: Uploaded, output: &mut Output) -> Result<(), Failure> 
     say_version(uploaded.written, &facts, output)
 }
 
+/// Notes that plain writes may have had no effect.
+pub(super) fn say_superseded(what: &str) {
+    say(&format!(
+        "note: superseded: {what} met a higher version, and may have lost to an earlier write"
+    ));
+}
+
 /// Prints the version of a write, and with `--json` also these facts.
 pub(crate) fn say_version(
     written: Written,
     facts: &[(&str, Value)],
     output: &mut Output,
 ) -> Result<(), Failure> {
+    if written.is_superseded {
+        say_superseded("the write");
+        output.add("superseded", true.into());
+    }
     let version = written.version.to_string();
     if !output.is_json() {
         return output.line(version);
