@@ -67,6 +67,17 @@ impl Action {
         level.filter(|_| !self.is_conditional())
     }
 
+    /// The conditions that make a write a *probe*, which only asks whether its id has applied the
+    /// same write. They never hold, and a fingerprint omits them (docs/protocol.md 2.1).
+    #[doc(hidden)]
+    pub const PROBE: [Condition; 2] = [const { Condition::Version(Stamp::ZERO) }; 2];
+
+    /// Whether the action is a [probe](Self::PROBE), to which no size limit or quota applies.
+    #[doc(hidden)]
+    pub fn is_probe(&self) -> bool {
+        matches!(self, Self::Write { conditions, .. } if conditions.ends_with(&Self::PROBE))
+    }
+
     /// Whether the action may change the key.
     pub fn is_write(&self) -> bool {
         matches!(self, Self::Write { .. })

@@ -184,6 +184,7 @@ impl Coordinator {
         operation: &mut Operation,
         cx: &Context<'_>,
     ) -> Result<(), Outcome> {
+        let is_limited = !operation.keyspace.is_chunks() && !operation.action.is_probe();
         let Action::Write {
             conditions,
             mutation,
@@ -201,7 +202,7 @@ impl Coordinator {
         }
         let most = self.config.max_value_bytes as u64;
         check_len(conditions.iter().map(|it| it.byte_len() as u64).sum(), most)?;
-        let limited = Some(keyspace).filter(|_| !operation.keyspace.is_chunks());
+        let limited = Some(keyspace).filter(|_| is_limited);
         match mutation {
             Mutation::Put {
                 value, attributes, ..

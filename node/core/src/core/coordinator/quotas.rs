@@ -316,6 +316,9 @@ fn growth(operation: &Operation, old_len: Option<u64>) -> Option<Size> {
     let Action::Write { mutation, .. } = &operation.action else {
         return None;
     };
+    if operation.action.is_probe() {
+        return None;
+    }
     if operation.keyspace.is_chunks() {
         return least_value_len(operation).map(|bytes| Size { keys: 0, bytes });
     }
