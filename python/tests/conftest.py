@@ -10,14 +10,20 @@ from dunlin.testing import Cluster
 
 
 class Network(httpx.BaseTransport):
-    """Each of `faults` handles one request, in place of passing it on."""
+    """Each of `faults` handles one request, in place of passing it on.
+
+    `hello` bypasses `faults` and `requests` unless `sees_hello` is set.
+    """
 
     def __init__(self) -> None:
         self.real = httpx.HTTPTransport()
         self.faults: list[Callable[[httpx.Request], httpx.Response]] = []
         self.requests: list[httpx.Request] = []
+        self.sees_hello = False
 
     def handle_request(self, request: httpx.Request) -> httpx.Response:
+        if "/hello/" in request.url.path and not self.sees_hello:
+            return self.real.handle_request(request)
         self.requests.append(request)
         return (self.faults.pop(0) if self.faults else self.real.handle_request)(request)
 

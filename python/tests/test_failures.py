@@ -13,7 +13,7 @@ import pytest
 
 import dunlin
 from dunlin import Client, op
-from dunlin._core.link import uuid7
+from dunlin._core.clock import uuid7
 from dunlin.testing import Cluster
 
 LARGE = random.Random(2).randbytes(1 << 20)
@@ -192,34 +192,30 @@ def test_a_file_that_takes_little_at_a_time_gets_all(db: Client) -> None:
     assert file.getvalue() == LARGE[:5000]
 
 
-def test_a_large_plain_write_is_repeated_only_if_it_was_not_sent(
-    flaky: Client, network: Any
-) -> None:
-    for plain in (flaky.with_options(plain_writes=True), flaky.with_options(level="one")):
+def test_a_large_plain_write_is_retried_with_its_write_id(flaky: Client, network: Any) -> None:
+    for write in (
+        flaky.put,
+        lambda key, it, level: flaky.put_file(key, io.BytesIO(it), level=level),
+    ):
         network.requests, network.faults = [], [network.refuse, network.lose_answer]
-        with pytest.raises(dunlin.OutcomeUnknown):
-            plain.put("a", LARGE)
-        assert ["idempotency-key" in it.headers for it in network.requests] == [False, False]
+        write("a", LARGE, level="one")
+        assert len({it.url.params["write_id"] for it in network.requests}) == 1
+        assert flaky.get("a", level="all") == LARGE
 
 
-@pytest.mark.parametrize("error", [-3600, 3600])
-def test_a_wrong_clock_does_no_harm(
-    db: Client, monkeypatch: pytest.MonkeyPatch, error: int
-) -> None:
-    monkeypatch.setattr("dunlin._drivers.blocking.BlockingIo.wall", lambda _: time.time() + error)
-    assert [db.incr("n"), db.incr("n")] == [1, 2]
+def test_an_upload_without_an_id_is_one_post(flaky: Client, network: Any) -> None:
+    for source in (iter([b"1"]), io.BytesIO(bytes(17 << 20))):
+        network.requests, network.faults = [], [network.lose_answer]
+        with pytest.raises(dunlin.OutcomeUnknown, match="could apply it twice"):
+            flaky.put_file("a", source)
+        assert [it.method for it in network.requests] == ["POST"]
 
 
-def test_a_correction_ends_with_the_wrong_clock(
-    flaky: Client, network: Any, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    with monkeypatch.context() as patch:
-        patch.setattr("dunlin._drivers.blocking.BlockingIo.wall", lambda _: time.time() + 60)
+def test_a_reused_id_does_not_deny_an_earlier_attempt(flaky: Client, network: Any) -> None:
+    reused = httpx.Response(422, json={"status": 422, "code": "OP_ID_REUSED"})
+    network.faults = [network.lose_answer, lambda _: reused]
+    with pytest.raises(dunlin.OutcomeUnknown):
         flaky.incr("n")
-    for _ in range(5):
-        flaky.incr("n")
-    key = network.requests[-1].headers["idempotency-key"]
-    assert time.time() - int(key.strip('"').replace("-", "")[:12], 16) / 1000 < 30
 
 
 def test_a_transfer_goes_on_after_a_break(flaky: Client, network: Any) -> None:

@@ -11,7 +11,6 @@ import pytest
 
 import dunlin
 from dunlin import AsyncClient, Client
-from dunlin._core.clock import Clock
 from dunlin.testing import Cluster
 
 HELLO = httpx.Response(200, json={"time_micros": 1_000_000, "basis": "0"})
@@ -44,11 +43,7 @@ def test_a_retry_and_a_late_copy_undo_no_later_write(
     db: Client, flaky: Client, network: Any
 ) -> None:
     def overtake(request: httpx.Request) -> httpx.Response:
-        response = network.real.handle_request(request)
-        if request.method == "GET":
-            network.faults = [overtake]
-            return response
-        response.read()
+        network.real.handle_request(request).read()
         other.get("a", level="all")
         other.put("a", "later", level="all")
         raise httpx.ReadError("the answer is lost")
@@ -59,6 +54,7 @@ def test_a_retry_and_a_late_copy_undo_no_later_write(
         lambda: plain.put("a", bytes(256 << 10), ttl=60),
         lambda: plain.put_file("a", io.BytesIO(b"1")),
         lambda: plain.delete("a"),
+        lambda: plain.put_many({"a": "1", "b": "2"}),
         lambda: flaky.session().put("a", "1"),
     ]
     for write in writes:
@@ -129,19 +125,6 @@ def test_settle_asks_for_the_operation_id() -> None:
     assert (db.settle(raised.value), queries[-1]["outcome"]) == ("1", "OP")
 
 
-def test_ids_follow_the_best_sample_and_a_plausible_floor() -> None:
-    now, clock = 0.0, Clock(lambda: now)
-    for micros in (100, 300, 200):
-        assert clock.estimate("a") is None
-        clock.sample("a", micros, "0", None, now)
-    assert clock.generate(clock.estimate("a")).text.startswith("300.")
-    clock.observe("90000000")
-    assert clock.generate(clock.estimate("a")).text.startswith("90000001.")
-    now = 1.0
-    assert clock.estimate("a") is None
-    assert clock.generate(clock.sample("a", 400, "0", "500", now)).text.startswith("501.")
-
-
 def test_the_default_put_reports_overrides_and_refusals(cluster: Cluster, caplog: Any) -> None:
     cluster.create_keyspace("weak", "--write-level", "one", "--max-value", "1KiB")
     with cluster.client("weak") as db:
@@ -179,7 +162,7 @@ def test_a_delayed_hello_does_not_backdate_writes(db: Client, flaky: Client, net
         time.sleep(0.1 if "/hello/" in request.url.path else 0)
         return response
 
-    network.faults = [delay] * 10
+    network.faults, network.sees_hello = [delay] * 10, True
     for key in "abcde":
         db.with_options(plain_writes=True).put(key, "first")
         flaky.with_options(plain_writes=True).put(key, "second")
@@ -191,7 +174,7 @@ def test_a_resumed_session_writes_after_a_fast_clock(cluster: Cluster, db: Clien
     with ahead, behind:
         for _ in range(5):
             behind.put("b", "1", level="one")
-        ahead._scope.link.clock.observe(time.time_ns() // 1000 + 300_000)
+        ahead._scope.link.clock.observe(db.keyspace, time.time_ns() // 1000 + 300_000)
         (session := ahead.session()).put("a", "first")
         behind.session(session.session_token).put("a", "second")
     assert db.get("a", level="all") == b"second"

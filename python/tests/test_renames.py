@@ -25,7 +25,9 @@ class Gate(httpx.HTTPTransport):
         self.loses_answer = False
 
     def handle_request(self, request: httpx.Request) -> httpx.Response:
-        if not self.passes.acquire(blocking=False):
+        if "/hello/" in request.url.path:
+            pass
+        elif not self.passes.acquire(blocking=False):
             self.is_reached.set()
             self.is_open.wait()
         elif self.loses_answer and request.method == "POST":
@@ -110,7 +112,7 @@ def test_no_call_continues_in_another_keyspace(
     assert db.incr("n") == 1
     # The holder could not release its lock, whose lease still excludes others.
     assert not db.lock("free", wait=0).acquire()
-    # The idempotency keys of a slow clock predate the rename.
+    # By this clock, the rename is yet to come.
     monkeypatch.setattr("dunlin._drivers.blocking.BlockingIo.wall", lambda _: time.time() - 60)
     with cluster.client(db.keyspace) as slow:
         assert slow.incr("n") == 2

@@ -13,9 +13,10 @@ from datetime import timedelta
 from typing import Any, Self, TypeVar
 
 from ._core import forms
+from ._core.clock import uuid7
 from ._core.forms import Key, Level, Value
 from ._core.io import Io
-from ._core.link import Link, uuid7
+from ._core.link import Link
 from ._core.lock import Terms
 from ._core.pin import Pin
 from ._core.scope import Scope
@@ -27,7 +28,7 @@ F = TypeVar("F", bound=Callable[..., Any])
 
 
 def new_idempotency_key() -> str:
-    """Returns an idempotency key. Retries from any client within two minutes are applied once."""
+    """Returns an idempotency key from this host's clock. Prefer `Client.new_idempotency_key`."""
     return uuid7(time.time_ns() // 1_000_000, 0)
 
 
@@ -93,8 +94,13 @@ class BaseClient:
         level: Level | None = None,
         timeout: float | timedelta | None = None,
         plain_writes: bool | None = None,
+        on_superseded: Callable[[str], object] | None = None,
     ) -> Self:
-        """Returns a client with other defaults. It shares the connections, and needs no closing."""
+        """Returns a client with other defaults. It shares the connections, and needs no closing.
+
+        `on_superseded` gets the key of each write that is `Written.superseded`, before its call
+        returns. It is not awaited, and a batch may call it from several threads.
+        """
         old = self._scope
         return self._view(
             replace(
@@ -102,6 +108,7 @@ class BaseClient:
                 level=old.level if level is None else level,
                 timeout=old.timeout if timeout is None else forms.seconds("timeout", timeout),
                 plain_writes=old.plain_writes if plain_writes is None else plain_writes,
+                on_superseded=on_superseded or old.on_superseded,
             )
         )
 
@@ -123,7 +130,6 @@ class BaseClient:
     def _collection(self, kind: str, name: Key) -> Self:
         if not forms.key_bytes(name):
             raise invalid(f"the name of a {kind} must not be empty")
-        # Unlike idempotency keys, write ids follow everything that the client has read.
         return self._view(replace(self._scope, collection=(kind, name), plain_writes=True))
 
     def _terms(self, name: Key, ttl: float | timedelta, holder: Value | None) -> Terms:

@@ -88,6 +88,7 @@ class AsyncClient(BaseClient):
     append = _method(operations.append)
     expire = _method(operations.expire)
     update = _method(operations.update)
+    new_idempotency_key = _method(operations.new_idempotency_key)
     settle = _method(operations.settle)
     batch = _method(operations.batch)
     transact = _method(transactions.transact)

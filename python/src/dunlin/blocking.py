@@ -62,7 +62,6 @@ class Client(BaseClient):
         level: The level of reads, and of writes without a condition. Default: the keyspace's.
         timeout: Seconds for a request with all its retries, and its waits inside the client.
         plain_writes: Sends unconditional puts and deletes at their level, without Paxos.
-            Those in batches or above 256 KiB are then not retried if their response is lost.
         ordered_session: Runs calls at the level `session` one at a time, as `session()` does, so
             that the session covers the calls of all threads.
         token: What `dunlin token create` prints. Default: DUNLIN_TOKEN.
@@ -104,6 +103,7 @@ class Client(BaseClient):
     append = _method(operations.append)
     expire = _method(operations.expire)
     update = _method(operations.update)
+    new_idempotency_key = _method(operations.new_idempotency_key)
     settle = _method(operations.settle)
     batch = _method(operations.batch)
     transact = _method(transactions.transact)

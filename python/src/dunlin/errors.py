@@ -88,6 +88,8 @@ class OutcomeUnknown(DunlinError):
     """The id of the keyspace that the write was sent to, if the client knows it."""
     refused_with: str | None = None
     """The code, if this call was refused. Another with its idempotency key may have succeeded."""
+    _last: DunlinError | None = None
+    """The error of the last attempt."""
 
 
 class LockTaken(DunlinError):

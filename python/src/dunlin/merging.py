@@ -22,7 +22,7 @@ class _Collection:
         self._view.delete(item, level=level)
 
     def delete(self, *, level: Level | None = None) -> int:
-        """Removes the items that it can list, and returns their number. Repeat it after errors."""
+        """Removes the versions that it lists, and returns their number. Repeat it after errors."""
         return self._view._delete_listed("", level=level)
 
     def watch(self, *, initial: bool = False, resume: str | None = None) -> Watch:
@@ -77,7 +77,7 @@ class _AsyncCollection:
         await self._view.delete(item, level=level)
 
     async def delete(self, *, level: Level | None = None) -> int:
-        """Removes the items that it can list, and returns their number. Repeat it after errors."""
+        """Removes the versions that it lists, and returns their number. Repeat it after errors."""
         return await self._view._delete_listed("", level=level)
 
     def watch(self, *, initial: bool = False, resume: str | None = None) -> AsyncWatch:

@@ -25,13 +25,16 @@ class Entry:
         return self.value.decode()
 
 
-@dataclass(slots=True)
+@dataclass
 class Written:
-    """A write of a batch that took effect."""
+    """A write of a batch that has succeeded."""
 
     version: str
     number: int | None = None
     """The sum after an `incr`, or the length after an `append`, if the cluster still knows it."""
+    # Not a field, so that `==`, `astuple` and the constructor ignore it.
+    superseded = False
+    """Whether a plain write has met a higher version, and may have lost to an earlier write."""
 
 
 @dataclass(slots=True)

@@ -6,7 +6,6 @@ import json
 from collections import deque
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
-from typing import Any
 
 from ..errors import BatchError, DunlinError, OutcomeUnknown, Unavailable, error_in, error_of
 from ..op import Item
@@ -17,7 +16,7 @@ from .forms import Level
 from .io import Task
 from .link import Request
 from .scope import JSON, Scope
-from .trial import OUTDATED, WRONG_TIME, Next, Trial
+from .trial import Next, Trial
 
 Result = Entry | Written | DunlinError | None
 
@@ -54,6 +53,16 @@ def groups(items: Iterable[Item]) -> Iterator[list[Item]]:
             group, size = [], 0
     if group:
         yield group
+
+
+def _encode(items: list[tuple[Item, Trial]]) -> bytes:
+    sent = []
+    for item, trial in items:
+        sent.append(fields := item.json())
+        fields["op"] = item.op
+        if trial.write_id:
+            fields["write_id"] = trial.write_id.text
+    return json.dumps({"items": sent}, separators=(",", ":")).encode()
 
 
 def check(results: list[Result], before: int = 0) -> None:
@@ -121,10 +130,10 @@ class Batch:
         except DunlinError as error:
             self._given_up = error
 
-    def _request(self, items: list[dict[str, Any]], level: Level | None) -> Request:
+    def _request(self, items: list[tuple[Item, Trial]], level: Level | None) -> Request:
         request = self._scope.request("POST", ":batch", level)
         request.headers, request.is_batch = JSON, True
-        request.body = json.dumps({"items": items}, separators=(",", ":")).encode()
+        request.encode = lambda: _encode(items)
         request.is_whole = lambda answer: (
             len(answer.json()["results"]) == len(items)
             and all(
@@ -212,33 +221,19 @@ class Batch:
 
     async def _together(self, places: list[int]) -> None:
         scope, items = self._scope, self._items
-        is_serial = items[places[0]].is_serial
-        level = None if is_serial else self._level
-        has_writes = any(items[at].op != "get" for at in places)
-        op_id = scope.link.draw_id() if has_writes and scope.needs_id(level, is_serial) else None
+        level = None if items[places[0]].is_serial else self._level
         attempts = scope.attempts()
-        trials: dict[int, Trial] = {}
-        if scope.collection and op_id is None:
-            trials = {at: Trial(scope.pin, items[at].key, True) for at in places}
-        takes_write_ids = bool(trials)
+        trials = {at: scope.trial(items[at], level) for at in places}
         # These wait for another id until all repetitions under the present one have ended.
         anew: list[int] = []
         while True:
-            plain = [trials[at] for at in places] if takes_write_ids else []
-            errors = await self._attempt(places, attempts, level, has_writes, op_id, plain)
+            errors = await self._attempt({at: trials[at] for at in places}, attempts, level)
             has_advanced, places = len(errors) < len(places), []
             for at, error in errors.items():
-                is_write = items[at].op != "get"
-                trial = trials.setdefault(at, Trial(scope.pin, items[at].key, is_write))
-                trial.op_id = op_id if is_write else None
-                step = trial.judge(error)
-                if plain and (step is Next.BEGIN_ANEW or error.code in WRONG_TIME):
-                    scope.link.clock.forget(scope.keyspace)
-                if step is Next.BEGIN_ANEW:
-                    trial.write_id = None
+                step = attempts.judge(trial := trials[at], error)
                 if step is not Next.FAIL:
                     (places if step is Next.REPEAT else anew).append(at)
-                elif not is_write and error.code == "INVALID_ARGUMENT":
+                elif not trial.is_write and error.code == "INVALID_ARGUMENT":
                     # The value is too large for a batch.
                     await self._alone(at)
                 else:
@@ -255,33 +250,17 @@ class Batch:
                     self._fail(at, trials[at].failure())
                 return
             if not places:
-                places, anew, op_id = anew, [], None if plain else scope.link.draw_id()
+                places, anew = anew, []
 
     async def _attempt(
-        self,
-        places: list[int],
-        attempts: Attempts,
-        level: Level | None,
-        has_writes: bool,
-        op_id: str | None,
-        plain: list[Trial],
+        self, trials: dict[int, Trial], attempts: Attempts, level: Level | None
     ) -> dict[int, DunlinError]:
         """Sends one request. Stores the results, and returns the errors."""
-        items, results = self._items, self._results
-        sent = []
-        for at in places:
-            fields = items[at].json()
-            fields["op"] = items[at].op
-            sent.append(fields)
+        items, results, places = self._items, self._results, list(trials)
         try:
-            if plain and plain[0].write_id is None:
-                await attempts.identify(plain)
-            for fields, trial in zip(sent, plain, strict=False):
-                fields["write_id"] = trial.write_id.text if trial.write_id else None
-            first = plain[0] if plain and plain[0].write_id else None
-            request = self._request(sent, level)
+            request = self._request([(items[at], it) for at, it in trials.items()], level)
             request.is_default_write = level is None and not items[places[0]].is_serial
-            answer = await attempts.send(request, has_writes, op_id, first)
+            answer = await attempts.send(request, [it for it in trials.values() if it.is_write])
         except AttemptFailed as failed:
             return dict.fromkeys(places, failed.error)
         except Exception as cause:
@@ -294,7 +273,5 @@ class Batch:
             elif items[at].op == "get":
                 results[at] = forms.entry_in(items[at].key, fields)
             else:
-                results[at] = Written(fields["version"], fields.get("number"))
-        if any(error.code in OUTDATED for error in errors.values()):
-            self._scope.link.learn_time(answer.headers, only_later=True)
+                results[at] = self._scope.written(items[at], fields)
         return errors

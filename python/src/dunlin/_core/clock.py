@@ -1,11 +1,13 @@
-"""`Clock`: generates write ids from cluster time, as docs/reference/clients.md specifies."""
+"""`Clock`: generates all ids from cluster time, as docs/reference/clients.md specifies."""
 
 from __future__ import annotations
 
 import secrets
 import threading
 from collections.abc import Callable
+from contextlib import suppress
 from dataclasses import dataclass
+from email.utils import parsedate_to_datetime
 from typing import NamedTuple
 
 from .process import PerProcess
@@ -16,6 +18,15 @@ _ESTIMATE_SECONDS = 1.0
 # could lose to one that another client has completed before.
 _MAX_ROUND_TRIP = 0.002
 _MAX_LEAD_MICROS = 20_000_000
+# A node reads the 16 bits after an id's milliseconds as a count of 1/32 microseconds. A UUID has
+# its version there, which puts it at least this far into its millisecond.
+_UUID_MICROS = 0x7000 // 32
+
+
+def uuid7(at_millis: int, counter: int) -> str:
+    bits = at_millis << 80 | 7 << 76 | counter << 64 | 2 << 62 | secrets.randbits(62)
+    text = f"{bits:032x}"
+    return f"{text[:8]}-{text[8:12]}-{text[12:16]}-{text[16:20]}-{text[20:]}"
 
 
 class WriteId(NamedTuple):
@@ -41,18 +52,23 @@ def _micros(clock: str | int | None) -> int:
 
 
 class Clock:
-    """Orders a client's plain writes after everything that it has written or read."""
+    """Orders a client's writes after everything that it has written or read in their keyspace."""
 
     def __init__(self, now: Callable[[], float]) -> None:
-        self._now, self._floor = now, 0
+        self._now, self._offset_micros = now, 0
+        self._floors: dict[str, int] = {}
         self._estimates: dict[str, Estimate] = {}
         # Reentrant, because a signal handler may use the client.
         self._guard = PerProcess(threading.RLock)
 
-    def observe(self, clock: str | int | None) -> None:
-        if (micros := _micros(clock)) > self._floor:
+    def time(self) -> float:
+        """Returns cluster time in seconds, by the latest sample of any keyspace."""
+        return self._now() + self._offset_micros / 1e6
+
+    def observe(self, keyspace: str, clock: str | int | None) -> None:
+        if (micros := _micros(clock)) > self._floors.get(keyspace, 0):
             with self._guard.get():
-                self._floor = max(self._floor, micros)
+                self._floors[keyspace] = max(self._floors.get(keyspace, 0), micros)
 
     def estimate(self, keyspace: str) -> Estimate | None:
         """Returns `None` if the next write needs a `hello`."""
@@ -60,31 +76,46 @@ class Clock:
         return it if it and it.samples >= _SAMPLES and self._now() < it.expires_at else None
 
     def sample(
-        self, keyspace: str, time_micros: int, basis: str, clock: str | None, asked_at: float
+        self, keyspace: str, time_micros: int, basis: str | None, clock: str | None, asked_at: float
     ) -> Estimate:
         with self._guard.get():
             now, it = self._now(), self._estimates.get(keyspace)
-            offset = time_micros - int(now * 1e6)
-            if it is None or it.basis is None or now >= it.expires_at:
+            offset = self._offset_micros = time_micros - int(now * 1e6)
+            if it is None or None in (it.basis, basis) or now >= it.expires_at:
                 it = self._estimates[keyspace] = Estimate(now + _ESTIMATE_SECONDS, offset)
             it.offset_micros, it.basis = max(it.offset_micros, offset), basis
-            it.samples += now - asked_at <= _MAX_ROUND_TRIP
-            if self._floor > time_micros + _MAX_LEAD_MICROS:
-                self._floor = _micros(clock)
+            it.samples += _SAMPLES if basis is None else now - asked_at <= _MAX_ROUND_TRIP
+            if self._floors.get(keyspace, 0) > time_micros + _MAX_LEAD_MICROS:
+                self._floors[keyspace] = _micros(clock)
             return it
+
+    def guess(self, keyspace: str, wall: float, date: str | None) -> Estimate:
+        """Replaces a `hello` that is not served, and turns write ids off until the next is due.
+
+        `Date` has whole seconds, so the wall clock is more precise wherever the two agree.
+        """
+        with suppress(ValueError):
+            told = parsedate_to_datetime(date or "").timestamp()
+            wall = wall if 0 <= wall - told < 2 else told
+        return self.sample(keyspace, int(wall * 1e6), None, None, self._now())
 
     def forget(self, keyspace: str) -> None:
         self._estimates.pop(keyspace, None)
 
-    def suspend(self, keyspace: str) -> Estimate:
-        """Turns write ids off until the next `hello` is due."""
-        it = self._estimates[keyspace] = Estimate(self._now() + _ESTIMATE_SECONDS, samples=_SAMPLES)
-        return it
-
-    def generate(self, estimate: Estimate) -> WriteId | None:
+    def write_id(self, keyspace: str, estimate: Estimate) -> WriteId | None:
         if estimate.basis is None:
             return None
+        text = f"{self._next(keyspace, estimate, 0)}.{secrets.token_hex(8)}.{estimate.basis}"
+        return WriteId(text, self._now())
+
+    def idempotency_key(self, keyspace: str, estimate: Estimate) -> str:
+        millis, micros = divmod(self._next(keyspace, estimate, _UUID_MICROS), 1000)
+        return uuid7(millis, (micros - _UUID_MICROS) * 32)
+
+    def _next(self, keyspace: str, estimate: Estimate, least_micros: int) -> int:
+        """Returns the time of a new id, at least `least_micros` into its millisecond."""
         with self._guard.get():
-            now = self._now()
-            time = self._floor = max(int(now * 1e6) + estimate.offset_micros, self._floor + 1)
-        return WriteId(f"{time}.{secrets.token_hex(8)}.{estimate.basis}", now)
+            time = int(self._now() * 1e6) + estimate.offset_micros
+            time = max(time, self._floors.get(keyspace, 0) + 1)
+            time = self._floors[keyspace] = max(time, time // 1000 * 1000 + least_micros)
+        return time

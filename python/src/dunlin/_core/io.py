@@ -102,11 +102,14 @@ class Signal(Protocol):
 class Io(Protocol):
     """Connections, time and concurrency."""
 
+    is_mock: bool
+    """Whether the transport is an `httpx.MockTransport`."""
+
     def now(self) -> float:
         """Returns the seconds of a monotonic clock."""
 
     def wall(self) -> float:
-        """Returns the seconds since 1970."""
+        """Returns the seconds since 1970. Only for nodes that serve no `hello`."""
 
     def owner(self) -> object:
         """Identifies the process and the event loop. Tasks and connections belong to one owner."""

@@ -7,12 +7,8 @@ import logging
 import math
 import random
 import re
-import secrets
-import threading
 from collections.abc import Callable, Mapping
-from contextlib import suppress
 from dataclasses import dataclass, field
-from email.utils import parsedate_to_datetime
 from typing import Any, Protocol
 
 from ..errors import error_of
@@ -20,19 +16,12 @@ from . import forms
 from .clock import Clock
 from .io import Broken, Io, Message, NotSent, Source, Stream
 from .pin import HEADER, Pin
-from .process import PerProcess
 from .session import Session
 
 # Seconds between the health checks of a node with idle watches, and for the answer to one.
 CHECK_PERIOD = 2.0
 # Only the start must match, because a compressing proxy may add a suffix to the `ETag`.
 _VERSION = re.compile("[0-9A-Z]{26}")
-
-
-def uuid7(at_millis: int, counter: int) -> str:
-    bits = at_millis << 80 | 7 << 76 | counter << 64 | 2 << 62 | secrets.randbits(62)
-    text = f"{bits:032x}"
-    return f"{text[:8]}-{text[8:12]}-{text[12:16]}-{text[16:20]}-{text[20:]}"
 
 
 class Backoff:
@@ -67,8 +56,12 @@ class Request:
     headers: dict[str, str] = field(default_factory=dict)
     attribute_headers: dict[str, str] = field(default_factory=dict)
     body: bytes | Upload = b""
+    encode: Callable[[], bytes] | None = None
+    """Returns the body of a batch, once its items have their ids."""
     session: Session | None = None
     is_batch: bool = False
+    is_upload: bool = False
+    """Whether the body is a value, which `PUT` and `POST` both store."""
     is_default_write: bool = False
     """Whether the caller chose no level, condition or idempotency key."""
     is_stream: bool = False
@@ -127,9 +120,8 @@ class Link:
             self.headers["authorization"] = f"Bearer {token}"
         self.clock = Clock(io.now)
         self._overridden: dict[str, object] = {}
-        self._clock_error = 0.0
-        self._last_id = 0
-        self._drawing = PerProcess(threading.Lock)
+        self.is_mocked = io.is_mock
+        """Whether no response so far came from a real node. A mock may expect no `hello`."""
         self.keyspace_ids: dict[str, str] = {}
         self.is_current: bool | None = None
         """Whether all successes so far came from nodes that are newer than release 0.1.0."""
@@ -137,29 +129,6 @@ class Link:
         """For the level `session` outside of `session()`. Unrelated threads and tasks share it, so
         by default they do not wait for each other."""
         self._healthy_at = [-math.inf] * len(urls)
-
-    def cluster_time(self) -> float:
-        return self.io.wall() - self._clock_error
-
-    def learn_time(self, headers: Mapping[str, str], *, only_later: bool = False) -> None:
-        """Takes the time from an answer. It has whole seconds, which is enough for an id."""
-        with suppress(KeyError, ValueError):
-            time = parsedate_to_datetime(headers["date"]).timestamp()
-            if not only_later or time > self.cluster_time():
-                self._clock_error, self._last_id = self.io.wall() - time, 0
-
-    def review_time(self, headers: Mapping[str, str]) -> None:
-        """Drops a correction that is outdated, because the clocks agree again."""
-        if abs(self._clock_error) > 3:
-            with suppress(KeyError, ValueError):
-                if 0 <= self.io.wall() - parsedate_to_datetime(headers["date"]).timestamp() < 2:
-                    self._clock_error, self._last_id = 0.0, 0
-
-    def draw_id(self) -> str:
-        """Returns an idempotency key. They rise, since some keyspaces order writes by them."""
-        with self._drawing.get():
-            self._last_id = max(self._last_id + 1, int(self.cluster_time() * 1000) << 12)
-            return uuid7(self._last_id >> 12, self._last_id & 0xFFF)
 
     def warn_of_override(self, keyspace: str, level: str) -> None:
         if self._overridden.setdefault(keyspace, first := object()) is first:

@@ -47,7 +47,7 @@ _DRIFT = 1 / 50
 _MAX_LATE_GRANTS = 5
 # Seconds without a watch after the cluster has refused one.
 _WATCH_AGAIN = 10.0
-# Shortest wait for the expiry of a key. The cluster's clock may be behind this machine's.
+# Shortest wait for the expiry of a key. A node's clock may be behind the estimate.
 _LEAST_WAIT = 0.25
 # Seconds for each request that withdraws an attempt. The caller is waiting for its error.
 _WITHDRAWAL = 2.0
@@ -224,7 +224,7 @@ class Acquisition:
         while (claim := self._claim) is not None:
             left = min(self._free_at(), end) - io.now()
             if claim.expires_at is not None:
-                life = claim.expires_at.timestamp() - self._scope.link.cluster_time()
+                life = claim.expires_at.timestamp() - self._scope.link.clock.time()
                 left = min(left, max(life, _LEAST_WAIT))
             if left <= 0:
                 return

@@ -9,12 +9,13 @@ from collections.abc import AsyncIterable, Callable, Iterable, Mapping, Set
 from contextlib import suppress
 from functools import partial
 from io import RawIOBase
+from itertools import compress
 from pathlib import Path
 from typing import IO, Any, Unpack, cast
 
 from .. import op
 from .._draft import Draft
-from ..errors import ConditionFailed, DunlinError, NotFound, OutcomeUnknown, invalid
+from ..errors import ConditionFailed, DunlinError, InvalidRequest, NotFound, OutcomeUnknown, invalid
 from ..op import Conditions, Item, PutConditions
 from ..results import Entry, Written
 from . import batch as batches
@@ -192,6 +193,14 @@ async def update(
         await io.sleep(min(backoff.next(), 0.2))
 
 
+async def new_idempotency_key(scope: Scope) -> str:
+    """Returns an idempotency key. Retries from any client within two minutes are applied once.
+
+    It carries the cluster's time, so generate it just before the first attempt.
+    """
+    return await scope.attempts().new_idempotency_key(scope.request("GET", "", None))
+
+
 async def settle(scope: Scope, doubt: OutcomeUnknown) -> str | None:
     """Resolves an unknown outcome: returns the write's version, or `None` if it will never apply.
 
@@ -325,12 +334,21 @@ async def delete_listed(scope: Scope, prefix: Key, **options: Unpack[Range]) -> 
     bounds = ScanOptions(**options, limit=None, order=None)
     scan, total = Scan(scope, prefix, bounds, keys_only=True, for_delete=True), 0
     while True:
-        keys: list[str] = []
-        while len(keys) < _DELETED_TOGETHER and (entry := await scan.next()) is not None:
-            keys.append(entry.key)
-        if not keys:
+        listed: list[Entry] = []
+        while len(listed) < _DELETED_TOGETHER and (entry := await scan.next()) is not None:
+            listed.append(entry)
+        if not listed:
             return total
-        total += await delete_many(scope, keys, level=options.get("level"))
+        level, keys = options.get("level"), [it.key for it in listed]
+        if scope.collection:
+            seen = [Item("delete", it.key, None, {"seen_version": it.version}) for it in listed]
+            results = await batches.Batch(scope, level).run(seen)
+            # Before cluster version 5, a delete cannot name the version that it has seen.
+            is_old = [isinstance(getattr(it, "_last", it), InvalidRequest) for it in results]
+            batches.check([None if old else it for it, old in zip(results, is_old, strict=True)])
+            keys = list(compress(keys, is_old))
+        await delete_many(scope, keys, level=level)
+        total += len(listed)
 
 
 async def put_file(
@@ -362,10 +380,11 @@ async def put_file(
         trial = scope.trial(item, level, size=body.size)
         if trial.takes_write_id:
             # All attempts must carry the same value, even if the file changes.
-            value = b""
+            parts = []
             while part := await body.read():
-                value += part
-            return (await scope.upload(item, value, len(value), level, trial)).version
+                parts.append(part)
+            item.value = b"".join(parts)
+            return (await scope.write(item, level, trial)).version
         return (await scope.upload(item, body, body.size, level, trial)).version
 
     if isinstance(source, str | os.PathLike):

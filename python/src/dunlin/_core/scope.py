@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import json
+import logging
 import math
+from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any
 
@@ -22,7 +24,7 @@ from .trial import Trial
 
 JSON = {"content-type": "application/json"}
 NO_LENGTH = "the value may be truncated: make the proxy pass on `Content-Length`"
-# Levels that spare a write the majority or the ocean. An id would bring both back, by Paxos.
+# Levels that spare a write the majority or the ocean. An idempotency key would bring both back.
 _NEAR_LEVELS = ("one", "1", "local-one", "local-quorum", "session", "bounded")
 # An id lasts two minutes, which a larger upload may outlast.
 _MAX_BYTES_WITH_ID = 16 << 20
@@ -44,6 +46,7 @@ class Scope:
     """Whether to leave a silent node within seconds, however long `timeout` is."""
     collection: tuple[str, Key] | None = None
     """The kind and name of the map or set whose items are the keys."""
+    on_superseded: Callable[[str], object] | None = None
 
     @property
     def keyspace(self) -> str:
@@ -53,7 +56,7 @@ class Scope:
         """Returns the scope of a new call, which stays with the keyspace that now has the name."""
         link, pin = self.link, Pin(keyspace or self.pin.name, self.link.keyspace_ids)
         rest = self.level, self.timeout, self.plain_writes, self.session, self.queued
-        return Scope(link, pin, *rest, self.is_urgent, self.collection)
+        return Scope(link, pin, *rest, self.is_urgent, self.collection, self.on_superseded)
 
     def session_at(self, level: Level | None) -> Session | None:
         """Returns the explicit session, or else the client's own if the level is `session`."""
@@ -72,9 +75,9 @@ class Scope:
         """The default level is not for serial writes, which would refuse it."""
         return self.level if level is None and not is_serial else level
 
-    def needs_id(self, level: Level | None, is_serial: bool) -> bool:
+    def is_plain(self, level: Level | None, is_serial: bool) -> bool:
         name = forms.level_name(level)
-        return is_serial or name == "serial" or not (self.plain_writes or name in _NEAR_LEVELS)
+        return not is_serial and name != "serial" and (self.plain_writes or name in _NEAR_LEVELS)
 
     def attempts(self) -> Attempts:
         return Attempts(self.link, self.timeout, self.queued, self.is_urgent)
@@ -146,16 +149,18 @@ class Scope:
     def trial(
         self, item: Item, level: Level | None, op_id: str | None = None, size: int | None = 0
     ) -> Trial:
-        """Begins a write. `size` is that of an upload, or `None` if it is not known."""
+        """Begins an item. `size` is that of an upload, or `None` if it is not known."""
+        if item.op == "get":
+            return Trial(self.pin, item.key, False)
         if op_id is not None:
             if not (op_id.isascii() and op_id.isprintable() and op_id == op_id.strip()):
                 raise invalid("`idempotency_key` must be a UUID of version 7")
             return Trial(self.pin, item.key, True, op_id, is_callers_id=True)
         total = math.inf if size is None else size + len(item.value or b"")
-        if not self.needs_id(self.level_of(level, item.is_serial), item.is_serial):
-            return Trial(self.pin, item.key, True, takes_write_id=total <= forms.WHOLE_BYTES)
-        op_id = self.link.draw_id() if total <= _MAX_BYTES_WITH_ID else None
-        return Trial(self.pin, item.key, True, op_id)
+        if total > _MAX_BYTES_WITH_ID:
+            return Trial(self.pin, item.key, True)
+        is_plain = self.is_plain(self.level_of(level, item.is_serial), item.is_serial)
+        return Trial(self.pin, item.key, True, takes_op_id=not is_plain, takes_write_id=is_plain)
 
     async def _send(self, request: Request, item: Item, trial: Trial) -> Answer:
         is_chosen = item.is_serial or trial.is_callers_id or "consistency" in request.query
@@ -175,8 +180,20 @@ class Scope:
         request = self.request("POST", f":{item.op}", self.level_of(level, item.is_serial))
         request.headers, request.body = JSON, json.dumps(item.json()).encode()
         request.is_whole = lambda answer: answer.is_version(answer.json()["version"])
-        fields = (await self._send(request, item, trial)).json()
-        return Written(fields["version"], fields.get("number"))
+        return self.written(item, (await self._send(request, item, trial)).json())
+
+    def written(self, item: Item, fields: dict[str, Any]) -> Written:
+        """Returns the result of a write, and reports a superseded one."""
+        written = Written(fields["version"], fields.get("number"))
+        if fields.get("superseded"):
+            written.superseded = True
+            try:
+                if self.on_superseded:
+                    self.on_superseded(item.key)
+            except Exception:
+                # An exception from a write would say that it had no effect.
+                logging.getLogger("dunlin").exception("`on_superseded` has failed")
+        return written
 
     async def upload(
         self, item: Item, body: bytes | Upload, size: int | None, level: Level | None, trial: Trial
@@ -184,6 +201,7 @@ class Scope:
         level = self.level_of(level, item.is_serial)
         request = self.request("PUT", f"/{forms.escaped(item.key)}", level)
         request.attribute_headers, request.body = dict(item.headers or {}), body
+        request.is_upload = True
         if size is not None:
             request.headers["content-length"] = str(size)
         for name, wanted in item.fields.items():
@@ -197,8 +215,9 @@ class Scope:
                 case "if_absent":
                     request.headers["if-none-match"] = "*"
         request.is_whole = Answer.has_version
-        answer = await self._send(request, item, trial)
-        return Written(forms.version_in(answer.headers))
+        headers = (await self._send(request, item, trial)).headers
+        version, superseded = forms.version_in(headers), headers.get("dunlin-superseded") == "true"
+        return self.written(item, {"version": version, "superseded": superseded})
 
 
 ONE_CONDITION = "takes at most one condition: `if_version`, `if_absent` or `if_present`"

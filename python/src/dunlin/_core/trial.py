@@ -10,11 +10,10 @@ from .clock import WriteId
 from .pin import Pin
 
 # The cluster has decided these for the id, so they also speak of earlier attempts.
-_DECIDED = ("PRECONDITION_FAILED", "NOT_A_NUMBER", "OP_ID_REUSED", "NOT_APPLIED")
-# The time in the id is too far from that of the cluster.
+# `OP_ID_REUSED` does not: an old node says it of an applied write after the default TTL changed.
+_DECIDED = ("PRECONDITION_FAILED", "NOT_A_NUMBER", "NOT_APPLIED")
+# The time in the id is too far from that of the cluster, or before the key's version.
 WRONG_TIME = ("CLOCK_SKEW", "OP_EXPIRED", "REDRAW")
-# A slow clock causes these, if its ids predate a rename or a write of the session.
-OUTDATED = ("NOT_APPLIED", "OUTCOME_UNKNOWN")
 
 
 class Next(Enum):
@@ -35,14 +34,26 @@ class Trial:
     is_write: bool
     op_id: str | None = None
     is_callers_id: bool = False
+    takes_op_id: bool = False
+    """Whether the client generates an idempotency key."""
     takes_write_id: bool = False
     write_id: WriteId | None = None
     doubt: OutcomeUnknown | None = None
     """The latest error after which the write may take effect."""
     error: DunlinError | None = None
 
+    @property
+    def lacks_id(self) -> bool:
+        """Whether this is a write that must not be sent twice, unless it gets an id."""
+        return self.is_write and self.op_id is None and self.write_id is None
+
     def judge(self, error: DunlinError) -> Next:
-        """Notes the error of an attempt."""
+        """Notes the error of an attempt, and drops an id that is of no more use."""
+        if (step := self._judge(error)) is Next.BEGIN_ANEW:
+            self.op_id = self.write_id = None
+        return step
+
+    def _judge(self, error: DunlinError) -> Next:
         owns_id = self.op_id is not None and not self.is_callers_id
         if owns_id and isinstance(error, OutcomeUnknown) and error.refused_with:
             # A node cannot know of the earlier attempts with an id, but this client does.
@@ -108,11 +119,12 @@ class Trial:
             return self.error
         detail = self.doubt.detail
         if self.error is not self.doubt:
-            detail = f"the write may take effect: {detail}. A retry failed: {self.error}"
+            detail = f"{detail}. A retry failed: {self.error}"
+        detail = f"the write may have been applied, so a new call could apply it twice: {detail}"
         unknown = OutcomeUnknown(self.doubt.code, detail, self.doubt.status)
         unknown.keyspace, unknown.key, unknown.idempotency_key = self.pin.name, self.key, self.op_id
         unknown.keyspace_id, unknown.refused_with = self.pin.id, self.doubt.refused_with
         unknown.keyspace_changed = self.error.keyspace_changed
-        unknown.operation_id = self.doubt.operation_id
+        unknown.operation_id, unknown._last = self.doubt.operation_id, self.error
         unknown.__cause__ = self.error.__cause__
         return unknown

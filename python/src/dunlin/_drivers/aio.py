@@ -248,6 +248,7 @@ class AsyncIo(Driver):
 
     def __init__(self, tls: Tls, transport: httpx.AsyncBaseTransport | None) -> None:
         self._tls, self._is_direct = tls, transport is None
+        self.is_mock = isinstance(transport, httpx.MockTransport)
         self._given = None if transport is None else Given(transport, httpx.AsyncHTTPTransport)
         self._loop = _PerLoop(_Loop)
 

@@ -146,6 +146,7 @@ class BlockingIo(Driver):
 
     def __init__(self, tls: Tls, transport: httpx.BaseTransport | None) -> None:
         self._tls, self._is_direct = tls, transport is None
+        self.is_mock = isinstance(transport, httpx.MockTransport)
         self._given = None if transport is None else Given(transport, httpx.HTTPTransport)
         # Two processes on one connection would read each other's answers.
         self._own = PerProcess(lambda: _Pool(tls.current()))

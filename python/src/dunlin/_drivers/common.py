@@ -90,6 +90,7 @@ class HttpxStream:
 class Driver(ABC):
     _tls: Tls
     _is_direct: bool
+    is_mock: bool
     now = staticmethod(time.monotonic)
 
     def wall(self) -> float:
