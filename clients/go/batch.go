@@ -159,7 +159,7 @@ func (k *call) sendBatch(items []batchItem) (replies []itemReply, err error) {
 			return res.foreign()
 		}
 		k.extendIfUsedUp(started)
-		c.clock.observe(reply.Clock)
+		c.clock.observe(c.keyspace, reply.Clock)
 		c.session.advance(reply.Session)
 		replies = reply.Results
 		return nil

@@ -20,16 +20,17 @@ const (
 // given, so it depends on the monotonic clock alone.
 type idClock struct {
 	mu          sync.Mutex
-	floorMicros int64
+	floorMicros map[string]int64
 	estimates   map[string]estimate
 }
 
 // An estimate is the cluster's time at the instant of the first sample.
 type estimate struct {
-	first   time.Time
-	micros  int64
-	samples int
-	basis   string
+	keyspace string
+	first    time.Time
+	micros   int64
+	samples  int
+	basis    string
 }
 
 type hello struct {
@@ -46,11 +47,21 @@ type writeID struct {
 
 func (e estimate) expired(now time.Time) bool { return now.Sub(e.first) >= estimateLifetime }
 
-// observe orders later ids after a clock that a node has reported.
-func (c *idClock) observe(micros int64) {
+// observe orders a keyspace's later ids after a clock that a node has reported.
+func (c *idClock) observe(keyspace string, micros int64) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.floorMicros = max(c.floorMicros, micros)
+	c.raise(keyspace, micros)
+}
+
+// raise needs the mutex.
+func (c *idClock) raise(keyspace string, micros int64) {
+	if c.floorMicros == nil {
+		c.floorMicros = map[string]int64{}
+	}
+	if micros > c.floorMicros[keyspace] {
+		c.floorMicros[keyspace] = micros
+	}
 }
 
 // current returns a keyspace's estimate, and whether it is usable without another sample.
@@ -64,8 +75,8 @@ func (c *idClock) current(keyspace string, now time.Time) (estimate, bool) {
 func (c *idClock) sample(keyspace string, h hello, clock int64, asked, now time.Time) estimate {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.floorMicros-h.TimeMicros > maxFloorLead.Microseconds() {
-		c.floorMicros = clock
+	if c.floorMicros[keyspace]-h.TimeMicros > maxFloorLead.Microseconds() {
+		c.floorMicros[keyspace] = clock
 	}
 	if c.estimates == nil {
 		c.estimates = map[string]estimate{}
@@ -73,7 +84,7 @@ func (c *idClock) sample(keyspace string, h hello, clock int64, asked, now time.
 	maps.DeleteFunc(c.estimates, func(_ string, e estimate) bool { return e.expired(now) })
 	e, ok := c.estimates[keyspace]
 	if !ok {
-		e.first = now
+		e.keyspace, e.first = keyspace, now
 	}
 	e.micros = max(e.micros, h.TimeMicros-now.Sub(e.first).Microseconds())
 	e.basis = h.Basis
@@ -93,6 +104,7 @@ func (c *idClock) forget(keyspace string) {
 func (c *idClock) generate(e estimate, now time.Time) writeID {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.floorMicros = max(c.floorMicros+1, e.micros+now.Sub(e.first).Microseconds())
-	return writeID{fmt.Sprintf("%d.%016x.%s", c.floorMicros, rand.Uint64(), e.basis), now}
+	micros := max(c.floorMicros[e.keyspace]+1, e.micros+now.Sub(e.first).Microseconds())
+	c.raise(e.keyspace, micros)
+	return writeID{fmt.Sprintf("%d.%016x.%s", micros, rand.Uint64(), e.basis), now}
 }

@@ -31,12 +31,12 @@ func TestIDClock(t *testing.T) {
 
 	// Ids stay above the floor.
 	check(at(300), true, "1701", "y")
-	c.observe(9000)
+	c.observe("a", 9000)
 	check(at(300), true, "9001", "y")
 
 	// An expired estimate and a floor from a wrong clock are replaced.
 	check(at(1_000_000), false, "1001400", "y")
-	c.observe(60_000_000)
+	c.observe("a", 60_000_000)
 	c.sample("a", hello{2000, "z"}, 2500, at(1_000_000), at(1_000_000))
 	check(at(1_000_000), false, "2501", "z")
 }

@@ -68,22 +68,40 @@ func (c collection) Watch(ctx context.Context, options WatchOptions) (*Watch, er
 	return c.view.Watch(ctx, options)
 }
 
-// Delete removes all items that it can list, and returns their number. It is not atomic, so repeat
+// Delete removes the versions that it lists, and returns their number. It is not atomic, so repeat
 // it after an error.
 func (c collection) Delete(ctx context.Context) (count int, err error) {
 	var ops []Op
 	flush := func() bool {
-		if _, err = c.view.Batch(ctx, ops...); err == nil {
+		if err = c.deleteSeen(ctx, ops); err == nil {
 			count, ops = count+len(ops), nil
 		}
 		return err == nil
 	}
 	scanErr := c.view.scan(ctx, ScanOptions{KeysOnly: true}, true, func(e Entry, _ error) bool {
-		ops = append(ops, DeleteOp(e.Key))
+		ops = append(ops, DeleteOp(e.Key, field("seen_version", string(e.Version))))
 		return len(ops) < maxBatchItems || flush()
 	})
 	if err = cmp.Or(err, scanErr); err == nil {
 		flush()
 	}
 	return count, err
+}
+
+// deleteSeen falls back to ordinary deletes before cluster version 5, which brought seen_version.
+func (c collection) deleteSeen(ctx context.Context, ops []Op) error {
+	results, err := c.view.Batch(ctx, ops...)
+	var refused []Op
+	for _, result := range results {
+		var e *Error
+		if !errors.As(result.Err, &e) {
+			continue
+		}
+		if code := cmp.Or(e.Cause, e).Code; code != "INVALID_ARGUMENT" && code != "INVALID_LEVEL" {
+			return err
+		}
+		refused = append(refused, DeleteOp(result.Key))
+	}
+	_, err = c.view.Batch(ctx, refused...)
+	return err
 }

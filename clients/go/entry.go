@@ -44,6 +44,7 @@ type wireEntry struct {
 	Attributes      map[string]string `json:"attributes"`
 	ExpiresAtMillis int64             `json:"expires_at_millis"`
 	Number          *int64            `json:"number"`
+	Superseded      bool              `json:"superseded"`
 }
 
 func (w wireEntry) valid() bool { return w.Version.valid() }

@@ -4,6 +4,7 @@ import (
 	"encoding/base64"
 	"math"
 	"net/url"
+	"sync/atomic"
 	"time"
 )
 
@@ -18,6 +19,7 @@ type Op struct {
 	fields     fields // named as in the HTTP interface
 	attributes url.Values
 	keepTTL    bool
+	superseded *atomic.Bool
 	err        error
 }
 
@@ -105,6 +107,12 @@ func Attributes(attributes map[string]string) Option {
 	}
 }
 
+// Superseded sets flag to true if a plain write succeeds but has met a higher version, and may have
+// lost to an earlier write. Several writes can share a flag.
+func Superseded(flag *atomic.Bool) Option {
+	return func(op *Op) { op.superseded = flag }
+}
+
 // IfVersion writes only if the key has this version.
 func IfVersion(version Version) Option {
 	return func(op *Op) {
@@ -146,6 +154,12 @@ func fieldOf(verb, name string, value any, otherwise string) Option {
 	return func(op *Op) {
 		op.require(op.verb == verb, otherwise)
 		field(name, value)(op)
+	}
+}
+
+func (op Op) report(isSuperseded bool) {
+	if isSuperseded && op.superseded != nil {
+		op.superseded.Store(true)
 	}
 }
 

@@ -104,7 +104,7 @@ func (k *call) send(r *request) (*response, *failure) {
 		defer cancel(nil)
 		return nil, res.missing(err, connected.Load())
 	}
-	c.clock.observe(headerInt(res.Header, clockHeader))
+	c.clock.observe(c.keyspace, headerInt(res.Header, clockHeader))
 	r.session.advance(res.Header.Get(sessionHeader))
 	if res.StatusCode/100 != 2 {
 		defer res.close()

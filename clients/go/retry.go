@@ -90,8 +90,8 @@ func (r *retries) result(interruption *Error) *Error {
 	switch {
 	case r.inDoubt:
 		cause := cmp.Or(interruption, r.last.err)
-		err := ErrInDoubt.with("the write may have been applied, or may be applied later, so read "+
-			"the key before you repeat it. Last error (%s): %s", cause.Code, cause.Detail)
+		err := ErrInDoubt.with("the write may have been applied, so a new call could apply it twice. "+
+			"Last error (%s): %s", cause.Code, cause.Detail)
 		err.InDoubt, err.Cause, err.wrapped = true, cause, cause.wrapped
 		return err
 	case r.best == nil:

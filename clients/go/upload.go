@@ -71,7 +71,7 @@ func (k *call) upload(op Op, source io.Reader) (version Version, err error) {
 		}
 		body := &uploadBody{source: source}
 		r.stream = body
-		if version, f = k.sendRaw(r); f == nil {
+		if version, f = k.sendRaw(r, op); f == nil {
 			return nil
 		}
 		started, end := body.abort()

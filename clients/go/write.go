@@ -103,6 +103,7 @@ func (op Op) item() fields {
 }
 
 func (op Op) result(reply wireEntry) Result {
+	op.report(reply.Superseded)
 	result := Result{Entry: reply.entry()}
 	if op.verb == "incr" && reply.Number != nil {
 		result.Sum = Sum{*reply.Number, true}
@@ -132,7 +133,7 @@ func (k *call) writeRaw(op Op) (version Version, err error) {
 	// The transport may still read the body after a failure, when the caller reuses its slice.
 	r.body = bytes.Clone(op.value)
 	err = k.write(r, func() (f *failure) {
-		version, f = k.sendRaw(r)
+		version, f = k.sendRaw(r, op)
 		return f
 	})
 	return version, err
@@ -181,11 +182,12 @@ func (c *Client) rawRequest(method string, op Op) (*request, error) {
 	return r, nil
 }
 
-func (k *call) sendRaw(r *request) (Version, *failure) {
+func (k *call) sendRaw(r *request, op Op) (Version, *failure) {
 	res, f := k.send(r)
 	if f != nil {
 		return "", f
 	}
 	defer res.close()
+	op.report(res.Header.Get("Dunlin-Superseded") == "true")
 	return res.version()
 }

@@ -45,7 +45,7 @@ interface Sent {
 
 export async function batch(
   scope: Scope,
-  items: readonly BatchItem[],
+  items: readonly (BatchItem | Mutation)[],
   options: LevelOptions,
 ): Promise<BatchResult[]> {
   const tasks = items.map(taskOf);
@@ -68,7 +68,8 @@ export async function batch(
   return results;
 }
 
-function taskOf(item: BatchItem): Task {
+function taskOf(item: BatchItem | Mutation): Task {
+  if (item instanceof Mutation) return item;
   if (item.op !== "get") return new Mutation(item);
   const key = keyBytes(item.key);
   return { op: "get", key, size: key.length, fitsJson: true };
@@ -134,7 +135,7 @@ async function send(call: Call, node: URL, items: Sent[]): Promise<void> {
     if (!body) return;
     const isValid = Array.isArray(body.results) && body.results.every(isResult);
     if (!isValid || body.results.length !== items.length) throw response.foreign();
-    link.clock.observe(Number(body.clock));
+    link.clock.observe(call.scope.keyspace, Number(body.clock));
     if (session && body.session) session.token = body.session;
     for (const [index, item] of items.entries()) item.result = body.results[index];
   });

@@ -24,6 +24,7 @@ import type {
   PutOptions,
   Ttl,
   Write,
+  WriteOptions,
   Written,
 } from "./types.js";
 import { update, type UpdateOptions, type Updater } from "./update.js";
@@ -62,12 +63,12 @@ export class Keyspace {
   }
 
   /** Stores a value, and returns its version. Above 16 MiB, it is sent only once. */
-  async put(key: Bytes, value: Bytes, options: PutOptions & LevelOptions = {}): Promise<string> {
+  async put(key: Bytes, value: Bytes, options: PutOptions & WriteOptions = {}): Promise<string> {
     return (await this.#write({ op: "put", key, value }, options)).version;
   }
 
   /** Deletes a value. A missing key is not an error. */
-  async delete(key: Bytes, options: Conditions & LevelOptions = {}): Promise<void> {
+  async delete(key: Bytes, options: Conditions & WriteOptions = {}): Promise<void> {
     await this.#write({ op: "delete", key }, options);
   }
 
@@ -150,9 +151,9 @@ export class Keyspace {
   async upload(
     key: Bytes,
     source: AsyncIterable<Bytes>,
-    options: Omit<PutOptions, "ifValue"> & LevelOptions = {},
+    options: Omit<PutOptions, "ifValue"> & WriteOptions = {},
   ): Promise<string> {
-    return (await upload(this.#scope, key, source, options)).version;
+    return report(await upload(this.#scope, key, source, options), options).version;
   }
 
   /** Opens a value as a stream, or returns `null` if the key has no value. */
@@ -190,10 +191,15 @@ export class Keyspace {
     return [scope, new Keyspace(scope)];
   }
 
-  #write(item: Write, options: LevelOptions): Promise<Written> {
+  async #write(item: Write, options: WriteOptions): Promise<Written> {
     const mutation = new Mutation({ ...options, ...item });
-    return Call.run(this.#scope, options, (call) => write(call, mutation));
+    return report(await Call.run(this.#scope, options, (call) => write(call, mutation)), options);
   }
+}
+
+function report(written: Written, { onSuperseded }: WriteOptions): Written {
+  if (written.superseded) onSuperseded?.();
+  return written;
 }
 
 /** Reads its own writes at any node. Its calls run one at a time. */

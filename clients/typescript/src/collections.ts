@@ -1,13 +1,14 @@
 import { batch } from "./batch.js";
 import type { Keyspace } from "./client.js";
-import { invalid } from "./errors.js";
+import { asDunlinError, hasCode, invalid, type DunlinError } from "./errors.js";
 import type { Scope } from "./link/link.js";
+import { Mutation } from "./mutation.js";
 import { PAGE_KEYS, scan, type ScanOptions } from "./scan.js";
-import type { Bytes, Entry, LevelOptions, PutOptions } from "./types.js";
+import type { Bytes, Entry, LevelOptions, PutOptions, WriteOptions } from "./types.js";
 import type { Watch, WatchOptions } from "./watch.js";
 
 /** How to store a field or member. */
-export type ItemOptions = Pick<PutOptions, "ttl"> & LevelOptions;
+export type ItemOptions = Pick<PutOptions, "ttl"> & WriteOptions;
 
 /** A map or set. Every region can update it, even in isolation. */
 abstract class Collection {
@@ -21,29 +22,36 @@ abstract class Collection {
   }
 
   /** Removes a field or member. A missing one is not an error. */
-  remove(item: Bytes, options: LevelOptions = {}): Promise<void> {
+  remove(item: Bytes, options: WriteOptions = {}): Promise<void> {
     return this.view.delete(item, options);
   }
 
-  /** Removes all items that it can list, and returns their number. Repeat it after an error. */
+  /** Removes the versions that it lists, and returns their number. Repeat it after an error. */
   async delete(...given: [options?: LevelOptions]): Promise<number> {
     const options = given.length > 0 ? given[0] : {};
     // JavaScript's own `Map` and `Set` use this name for one item.
     if (!options || typeof options !== "object" || Symbol.iterator in options) {
       throw invalid("`delete` removes all items, and takes only options: use `remove` for one");
     }
-    const items: { op: "delete"; key: Buffer }[] = [];
+    const items: Mutation[] = [];
     let count = 0;
     const flush = async () => {
-      const results = await batch(this.#scope, items.splice(0), options);
-      const errors = results.flatMap((it) => (it.status === "rejected" ? [it.reason] : []));
-      const error = errors.find((it) => it.inDoubt) ?? errors[0];
+      const page = items.splice(0);
+      let errors = await this.#remove(page, options);
+      const refused = page.filter((_, index) => lacksSeenVersions(errors[index]));
+      for (const item of refused) item.seenVersion = undefined;
+      errors = errors.filter((it) => it && !lacksSeenVersions(it));
+      if (errors.length === 0) errors = await this.#remove(refused, options);
+      const error = errors.find((it) => it?.inDoubt) ?? errors.find(Boolean);
       if (error) throw error;
-      count += results.length;
+      count += page.length;
     };
     const headers = { "dunlin-for-delete": "true" };
-    for await (const { key } of scan(this.#scope, { ...options, keysOnly: true }, headers)) {
-      if (items.push({ op: "delete", key }) === PAGE_KEYS) await flush();
+    const listing = scan(this.#scope, { ...options, keysOnly: true }, headers);
+    for await (const { key, version } of listing) {
+      const item = new Mutation({ op: "delete", key });
+      item.seenVersion = version;
+      if (items.push(item) === PAGE_KEYS) await flush();
     }
     await flush();
     return count;
@@ -53,6 +61,22 @@ abstract class Collection {
   watch(options: Omit<WatchOptions, "key" | "prefix"> = {}): Promise<Watch> {
     return this.view.watch({ ...options, prefix: "" });
   }
+
+  /** Returns each item's error, if it has one. */
+  async #remove(items: Mutation[], options: LevelOptions): Promise<(DunlinError | undefined)[]> {
+    try {
+      const results = await batch(this.#scope, items, options);
+      return results.map((it) => (it.status === "rejected" ? it.reason : undefined));
+    } catch (error) {
+      return items.map(() => asDunlinError(error));
+    }
+  }
+}
+
+/** Before cluster version 5, a delete cannot name the version that it has seen. */
+function lacksSeenVersions(error?: DunlinError): boolean {
+  const last = error?.inDoubt ? error.cause : error;
+  return hasCode(last, "INVALID_ARGUMENT") || hasCode(last, "INVALID_LEVEL");
 }
 
 /** Fields with values. Different fields never conflict, and on one the later write wins. */

@@ -25,7 +25,7 @@ const OPTIONS: Record<Write["op"], string[]> = {
   expire: ["ttl"],
 };
 const COMMON = ["op", "key", "ifVersion", "ifValue", "ifAbsent", "ifPresent"];
-const CALL = ["level", "timeout", "signal"];
+const CALL = ["level", "timeout", "signal", "onSuperseded"];
 
 /** A validated write. */
 export class Mutation {
@@ -34,6 +34,8 @@ export class Mutation {
   readonly value?: Buffer;
   attributes: Pairs;
   expiresAt?: Date;
+  /** The highest version that a delete in a merging keyspace removes. */
+  seenVersion?: string;
   readonly #fields;
 
   constructor(write: Write) {
@@ -85,7 +87,13 @@ export class Mutation {
 
   json(extra?: object): string {
     const [key_base64, value_base64] = [this.key, this.value].map((it) => it?.toString("base64"));
-    return toJson({ ...extra, key_base64, value_base64, ...this.#fields });
+    return toJson({
+      ...extra,
+      key_base64,
+      value_base64,
+      ...this.#fields,
+      seen_version: this.seenVersion,
+    });
   }
 
   request(call: Call, extra?: Query): Request {

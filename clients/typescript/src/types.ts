@@ -51,6 +51,12 @@ export interface LevelOptions extends CallOptions {
   level?: Level;
 }
 
+/** The options of a put or delete. */
+export interface WriteOptions extends LevelOptions {
+  /** Is called before the call resolves if the write is {@link Written.superseded}. */
+  onSuperseded?: () => void;
+}
+
 /** A write fails with `PRECONDITION_FAILED` unless all its conditions hold. */
 export interface Conditions {
   ifVersion?: string;
@@ -95,11 +101,13 @@ export type Write =
   | ({ op: "append"; key: Bytes; value: Bytes } & AppendOptions)
   | ({ op: "expire"; key: Bytes; ttl: Ttl } & Conditions);
 
-/** A write that was applied. */
+/** A write that has succeeded. */
 export interface Written {
   version: string;
   /** The sum after `incr` or the length after `append`, unless a retry could not learn it. */
   number: bigint | null;
+  /** Set if a plain write has met a higher version, and may have lost to an earlier write. */
+  superseded?: true;
 }
 
 /** Everything about a stored value except its bytes. */

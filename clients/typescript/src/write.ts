@@ -12,6 +12,7 @@ const MAX_RETRIED_BYTES = 16 << 20;
 export interface JsonWritten {
   version: string;
   number?: string;
+  superseded?: boolean;
 }
 
 /** Applies a write at most once. An item of a batch brings its earlier attempts and its id. */
@@ -81,7 +82,7 @@ export async function sendOnce(
 async function readStored(response: Response): Promise<Written> {
   const version = response.version();
   await response.body();
-  return { version, number: null };
+  return writtenOf({ version, superseded: response.header("dunlin-superseded") === "true" });
 }
 
 async function readWritten(response: Response): Promise<Written> {
@@ -90,6 +91,6 @@ async function readWritten(response: Response): Promise<Written> {
   return writtenOf(json);
 }
 
-export function writtenOf({ version, number }: JsonWritten): Written {
-  return { version, number: number ? BigInt(number) : null };
+export function writtenOf({ version, number, superseded }: JsonWritten): Written {
+  return { version, number: number ? BigInt(number) : null, ...(superseded && { superseded }) };
 }

@@ -36,9 +36,9 @@ test("an estimate needs three precise samples, and expires after a second or clo
 test("ids follow the floor, unless it came from a wrong clock", () => {
   const clock = new IdClock(() => 0);
   const next = () => parseInt(clock.generate(clock.sample("a", hello(100), 200, 0)).text);
-  clock.observe(5_000_000);
-  clock.observe(NaN);
+  clock.observe("a", 5_000_000);
+  clock.observe("a", NaN);
   assert.equal(next(), 5_000_001);
-  clock.observe(30_000_000);
+  clock.observe("a", 30_000_000);
   assert.equal(next(), 201);
 });

@@ -25,6 +25,8 @@ interface Command extends Partial<
 }
 
 let client: Client | undefined;
+const superseded: true[] = [];
+const onSuperseded = () => superseded.push(true);
 const sessions = new Map<string, Session>();
 const watches = new Map<string, Watch>();
 const locks = new Map<string, Lock>();
@@ -65,6 +67,7 @@ function showResult(result: BatchResult, op?: string) {
   if (result.status === "rejected") return showError(result.reason);
   const { value } = result;
   if (!value || "key" in value) return { ok: showEntry(value) };
+  if (value.superseded) onSuperseded();
   return { ok: op === "put" ? value.version : (value.number?.toString() ?? null) };
 }
 
@@ -109,7 +112,7 @@ async function run(command: Command): Promise<unknown> {
   const base = required(command.session ? sessions.get(command.session) : client);
   const db = command.keyspace === undefined ? base : base.keyspace(command.keyspace);
   const signal = cancel_after === undefined ? undefined : AbortSignal.timeout(cancel_after);
-  const options = { level, timeout, signal, ...writeOptions(command) };
+  const options = { level, timeout, signal, onSuperseded, ...writeOptions(command) };
   const [key, value] = [decode(command.key) ?? "", decode(command.value) ?? Buffer.alloc(0)];
   const [prefix, start, end] = [command.prefix, command.start, command.end].map(decode);
   const [mapName, setName] = [command.map, command.set].map(decode);
@@ -207,6 +210,8 @@ async function run(command: Command): Promise<unknown> {
     case "close":
       watches.get(name)?.close();
       return locks.get(name)?.release(options);
+    case "superseded":
+      return superseded.splice(0).length > 0;
     case "parallel":
       return Promise.all(command.items.map(answer));
     default:

@@ -60,6 +60,7 @@ func (c command) options() (options []dunlin.Option) {
 		}
 	}
 	add(c.TTL != nil, dunlin.TTL(c.ttl()))
+	add(true, dunlin.Superseded(&superseded))
 	add(c.KeepTTL, dunlin.KeepTTL())
 	add(c.Attributes != nil, dunlin.Attributes(c.Attributes))
 	add(c.IfValue != nil, dunlin.IfValue(c.IfValue))

@@ -13,6 +13,7 @@ import (
 	"log"
 	"os"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"dunlin.invalid/dunlin"
@@ -22,6 +23,8 @@ type driver struct {
 	client            *dunlin.Client
 	sessions, handles sync.Map
 }
+
+var superseded atomic.Bool
 
 func main() {
 	var d driver
@@ -115,6 +118,8 @@ func (d *driver) run(c command) (any, error) {
 			return nil, lock.Release(ctx)
 		}
 		return nil, handle.(*dunlin.Watch).Close()
+	case "superseded":
+		return superseded.Swap(false), nil
 	case "parallel":
 		return d.parallel(c.Items), nil
 	}

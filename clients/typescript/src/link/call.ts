@@ -104,7 +104,7 @@ export class Call {
     let response;
     try {
       response = await link.transport.send(node, { ...request, query, headers }, wait, this.signal);
-      link.clock.observe(Number(response.header("dunlin-clock")));
+      link.clock.observe(this.scope.keyspace, Number(response.header("dunlin-clock")));
       if (session) session.token = response.header(SESSION) ?? session.token;
       if (response.status >= 300) throw await response.failure();
       return await read(response);

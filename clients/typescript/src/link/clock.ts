@@ -18,6 +18,7 @@ export interface WriteId {
 
 /** The offset of cluster time from the monotonic clock. */
 export interface Estimate {
+  keyspace: string;
   offset: number;
   basis: string;
   samples: number;
@@ -26,14 +27,16 @@ export interface Estimate {
 
 /** Generates write ids from cluster time. All times are microseconds. */
 export class IdClock {
-  #floor = 0;
+  readonly #floors = new Map<string, number>();
   readonly #estimates = new Map<string, Estimate>();
 
   constructor(readonly now = () => Math.floor(performance.now() * 1000)) {}
 
-  /** Orders later ids after a time that a node has reported. */
-  observe(clock: number): void {
-    if (Number.isSafeInteger(clock)) this.#floor = Math.max(this.#floor, clock);
+  /** Orders a keyspace's later ids after a time that a node has reported. */
+  observe(keyspace: string, clock: number): void {
+    if (Number.isSafeInteger(clock) && clock > this.#floor(keyspace)) {
+      this.#floors.set(keyspace, clock);
+    }
   }
 
   /** Returns the keyspace's estimate, unless it needs another `hello`. */
@@ -46,14 +49,15 @@ export class IdClock {
   sample(keyspace: string, hello: Hello, clock: number, askedAt: number): Estimate {
     const [now, old] = [this.now(), this.#valid(keyspace)];
     const estimate = {
+      keyspace,
       offset: Math.max(hello.time_micros - now, old?.offset ?? -Infinity),
       basis: hello.basis,
       samples: (old?.samples ?? 0) + Number(now - askedAt <= MAX_ROUND_TRIP_MICROS),
       expiresAt: old?.expiresAt ?? now + ESTIMATE_MICROS,
     };
     this.#estimates.set(keyspace, estimate);
-    if (this.#floor > hello.time_micros + MAX_LEAD_MICROS) this.#floor = 0;
-    this.observe(clock);
+    if (this.#floor(keyspace) > hello.time_micros + MAX_LEAD_MICROS) this.#floors.delete(keyspace);
+    this.observe(keyspace, clock);
     return estimate;
   }
 
@@ -62,13 +66,18 @@ export class IdClock {
     if (code === "CLOCK_SKEW" || code === "OP_EXPIRED") this.#estimates.delete(keyspace);
   }
 
-  generate({ offset, basis }: Estimate): WriteId {
+  generate({ keyspace, offset, basis }: Estimate): WriteId {
     const now = this.now();
-    this.#floor = Math.max(now + offset, this.#floor + 1);
+    const time = Math.max(now + offset, this.#floor(keyspace) + 1);
+    this.#floors.set(keyspace, time);
     return {
-      text: `${this.#floor}.${randomBytes(8).toString("hex")}.${basis}`,
+      text: `${time}.${randomBytes(8).toString("hex")}.${basis}`,
       elapsedMillis: () => Math.floor((this.now() - now) / 1000),
     };
+  }
+
+  #floor(keyspace: string): number {
+    return this.#floors.get(keyspace) ?? 0;
   }
 
   #valid(keyspace: string): Estimate | undefined {

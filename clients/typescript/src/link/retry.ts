@@ -121,7 +121,7 @@ export class Attempts {
   error(cause: DunlinError | undefined = this.#failure): DunlinError {
     cause ??= new DunlinError("READ_TIMEOUT", "the request was not sent in time: raise `timeout`");
     if (!this.inDoubt) return cause;
-    const message = `the write may have been applied, so read the key first: ${cause.message}`;
+    const message = `the write may have been applied, so a new call could apply it twice: ${cause.message}`;
     return new DunlinError("OUTCOME_UNKNOWN", message, { cause, inDoubt: true });
   }
 }

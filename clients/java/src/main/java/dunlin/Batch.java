@@ -113,7 +113,7 @@ final class Batch {
       throw Failure.foreign("the wrong number of results");
     }
     if (json.has("clock")) {
-      scope.transport().clock.observe(json.number("clock"));
+      scope.transport().clock.observe(scope.keyspace(), json.number("clock"));
     }
     if (scope.session() != null && json.has("session")) {
       scope.session().advance(json.text("session"));
@@ -157,7 +157,7 @@ final class Batch {
     if (!json.has("code")) {
       item.result =
           write
-              ? Result.Written.parse(json)
+              ? item.op.written(json)
               : new Result.Read(Optional.of(Entry.parse(item.op.key, json)));
       return false;
     }

@@ -107,7 +107,7 @@ final class Call {
         transport.send(transport.nodes.get(node), request, timeout + grace + request.holdMillis);
     try {
       if (response.has("dunlin-clock")) {
-        transport.clock.observe(response.number("dunlin-clock"));
+        transport.clock.observe(scope.keyspace(), response.number("dunlin-clock"));
       }
       if (session != null) {
         response.headers.firstValue(Session.HEADER).ifPresent(session::advance);

@@ -143,7 +143,7 @@ final class Failure extends Exception {
 
   DunlinException toException(boolean callInDoubt) {
     var error = new DunlinException(code, getMessage(), getCause(), failedItems);
-    String detail = "the write may have been applied, so read the key before you repeat it: ";
+    String detail = "the write may have been applied, so a new call could apply it twice: ";
     return callInDoubt
         ? new DunlinException("OUTCOME_UNKNOWN", detail + getMessage(), error)
         : error;

@@ -17,12 +17,12 @@ final class IdClock {
   private static final long MAX_ROUND_TRIP = 2000;
 
   /** The offset from monotonic time to cluster time. */
-  record Estimate(long since, int samples, long offset, String basis) {}
+  record Estimate(String keyspace, long since, int samples, long offset, String basis) {}
 
   private final Map<String, Estimate> estimates = new HashMap<>();
+  private final Map<String, Long> floors = new HashMap<>();
   private final SecureRandom random = new SecureRandom();
   private final LongSupplier monotonic;
-  private long floor;
 
   IdClock(LongSupplier monotonic) {
     this.monotonic = monotonic;
@@ -42,19 +42,24 @@ final class IdClock {
       String keyspace, long time, String basis, long nodeClock, long askedAt) {
     long now = now();
     int count = now - askedAt <= MAX_ROUND_TRIP ? 1 : 0;
-    if (floor - time > MAX_LEAD) {
-      floor = nodeClock;
+    if (floors.getOrDefault(keyspace, 0L) - time > MAX_LEAD) {
+      floors.put(keyspace, nodeClock);
     }
     estimates.values().removeIf(it -> !isValid(it));
     return estimates.merge(
         keyspace,
-        new Estimate(now, count, time - now, basis),
+        new Estimate(keyspace, now, count, time - now, basis),
         (old, next) ->
-            new Estimate(old.since, old.samples + count, Math.max(old.offset, next.offset), basis));
+            new Estimate(
+                keyspace,
+                old.since,
+                old.samples + count,
+                Math.max(old.offset, next.offset),
+                basis));
   }
 
-  synchronized void observe(long nodeClock) {
-    floor = Math.max(floor, nodeClock);
+  synchronized void observe(String keyspace, long nodeClock) {
+    floors.merge(keyspace, nodeClock, Math::max);
   }
 
   synchronized void onError(String keyspace, String code) {
@@ -64,8 +69,10 @@ final class IdClock {
   }
 
   synchronized String next(Estimate estimate) {
-    floor = Math.max(floor + 1, now() + estimate.offset);
-    return floor + "." + HexFormat.of().toHexDigits(random.nextLong()) + "." + estimate.basis;
+    long time =
+        floors.merge(
+            estimate.keyspace, now() + estimate.offset, (floor, now) -> Math.max(floor + 1, now));
+    return time + "." + HexFormat.of().toHexDigits(random.nextLong()) + "." + estimate.basis;
   }
 
   private boolean isValid(Estimate estimate) {

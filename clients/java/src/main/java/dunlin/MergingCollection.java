@@ -35,12 +35,13 @@ public abstract sealed class MergingCollection permits MergingMap, MergingSet {
     return view.scan(scan);
   }
 
-  /** Removes all items that it can list, and returns their number. Repeat it after an error. */
+  /** Removes the versions that it lists, and returns their number. Repeat it after an error. */
   public long delete() {
     var pages = new Pages(view.scope, Scan.all().keysOnly(), true);
     List<Op> items = new ArrayList<>();
     long count = 0;
-    while (pages.tryAdvance(it -> items.add(Op.delete(it.key())))) {
+    while (pages.tryAdvance(
+        it -> items.add(Op.delete(it.key(), new Option("seen_version", it.version()))))) {
       if (++count % Pages.MAX_KEYS == 0) {
         flush(items);
       }
@@ -60,11 +61,28 @@ public abstract sealed class MergingCollection permits MergingMap, MergingSet {
   }
 
   private void flush(List<Op> items) {
-    List<Result> results = view.batch(items);
+    List<Result> results = new ArrayList<>();
+    List<Op> refused = new ArrayList<>();
+    var sent = items.iterator();
+    for (Result result : view.batch(items)) {
+      Bytes key = sent.next().key;
+      if (result instanceof Result.Failed failed && lacksSeenVersions(failed.error())) {
+        refused.add(Op.delete(key));
+      } else {
+        results.add(result);
+      }
+    }
+    results.addAll(view.batch(refused));
     results.stream()
         .filter(it -> it instanceof Result.Failed failed && failed.error().inDoubt())
         .forEach(Result::orThrow);
     results.forEach(Result::orThrow);
     items.clear();
+  }
+
+  /** Before cluster version 5, a delete cannot name the version that it has seen. */
+  private static boolean lacksSeenVersions(DunlinException error) {
+    String code = error.getCause() instanceof DunlinException last ? last.code() : error.code();
+    return code.equals("INVALID_ARGUMENT") || code.equals("INVALID_LEVEL");
   }
 }

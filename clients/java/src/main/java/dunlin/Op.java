@@ -3,13 +3,15 @@ package dunlin;
 import com.google.gson.JsonObject;
 import java.util.Objects;
 import java.util.Set;
+import java.util.concurrent.atomic.AtomicBoolean;
 import java.util.stream.Collectors;
 import java.util.stream.Stream;
 
 /** An immutable item of a {@link Keyspace#batch} or {@link Keyspace#transact}. */
 public final class Op {
-  private static final Set<String> PUT = conditionsAnd("ttl", "expires_at_millis", "attributes");
-  private static final Set<String> DELETE = conditionsAnd();
+  private static final Set<String> PUT =
+      conditionsAnd("ttl", "expires_at_millis", "attributes", "superseded");
+  private static final Set<String> DELETE = conditionsAnd("superseded", "seen_version");
   private static final Set<String> INCR = conditionsAnd("ttl", "ttl_if_new", "min", "max");
   private static final Set<String> APPEND = conditionsAnd("ttl", "ttl_if_new");
   private static final Set<String> EXPIRE = conditionsAnd("ttl");
@@ -18,12 +20,16 @@ public final class Op {
   final Bytes key;
   final Bytes value;
   final Json options;
+  private final AtomicBoolean superseded;
 
   private Op(String name, Bytes key, Bytes value, Set<String> allowed, Option... given) {
     this.name = name;
     this.key = key.checkKey();
     this.value = value;
     options = new Json(Option.collect(name, allowed, given));
+    options.fields().remove("superseded");
+    superseded =
+        Stream.of(given).map(it -> it.flag).filter(Objects::nonNull).findAny().orElse(null);
     if (options.text("attributes", "").isEmpty()) {
       options.fields().remove("attributes");
     }
@@ -41,7 +47,7 @@ public final class Op {
 
   /** Makes a transaction depend on a key that it does not change. The result has its version. */
   public static Op check(Bytes key, Option... conditions) {
-    return new Op("check", key, null, DELETE, conditions);
+    return new Op("check", key, null, conditionsAnd(), conditions);
   }
 
   /** Stores a value. */
@@ -78,6 +84,18 @@ public final class Op {
       throw DunlinException.invalid("expire needs Option.ttl or Option.noTtl");
     }
     return op;
+  }
+
+  /** Parses the result of this write, and reports it if it is superseded. */
+  Result.Written written(Json json) throws Failure {
+    report(json.flag("superseded"));
+    return Result.Written.parse(json);
+  }
+
+  void report(boolean isSuperseded) {
+    if (isSuperseded && superseded != null) {
+      superseded.set(true);
+    }
   }
 
   boolean isWrite() {

@@ -5,16 +5,26 @@ import com.google.gson.JsonPrimitive;
 import java.time.Duration;
 import java.util.List;
 import java.util.Map;
+import java.util.Objects;
 import java.util.Set;
+import java.util.concurrent.atomic.AtomicBoolean;
 
 /** A condition or setting of a write. A write rejects options that do not apply to it. */
 public final class Option {
   final String name;
   final JsonPrimitive value;
+  final AtomicBoolean flag;
 
   private Option(String name, JsonPrimitive value) {
     this.name = name;
     this.value = value;
+    flag = null;
+  }
+
+  private Option(AtomicBoolean flag) {
+    name = "superseded";
+    value = new JsonPrimitive(true);
+    this.flag = Objects.requireNonNull(flag, "flag");
   }
 
   Option(String name, String value) {
@@ -74,6 +84,14 @@ public final class Option {
   /** Stores attributes, such as {@code content-type}, with a put, upload or update. */
   public static Option attributes(Map<String, String> attributes) {
     return new Option("attributes", new Attributes(List.copyOf(attributes.entrySet())).encode());
+  }
+
+  /**
+   * Sets {@code flag} to true if a plain put or delete succeeds but has met a higher version, and
+   * may have lost to an earlier write. Several writes can share a flag.
+   */
+  public static Option superseded(AtomicBoolean flag) {
+    return new Option(flag);
   }
 
   /** Returns the options as JSON fields. */

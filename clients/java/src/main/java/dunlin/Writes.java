@@ -15,13 +15,13 @@ final class Writes {
       String version =
           op.value.length() > MAX_RETRIED_BYTES
               ? sendOnce(scope, op, InputStream.nullInputStream())
-              : scope.call(call -> store(call, call.identify(put(scope, "PUT", op))));
+              : scope.call(call -> store(call, op, call.identify(put(scope, "PUT", op))));
       return new Result.Written(version, OptionalLong.empty());
     }
     Request request = Request.post(scope.path("kv") + ":" + op.name, op.toJson());
     request.write = true;
     return scope.call(
-        call -> Result.Written.parse(call.json(call.identify(request), Response.SMALL_JSON_BYTES)));
+        call -> op.written(call.json(call.identify(request), Response.SMALL_JSON_BYTES)));
   }
 
   static String upload(Scope scope, Bytes key, InputStream source, Option... options) {
@@ -45,7 +45,7 @@ final class Writes {
         call -> {
           call.hello();
           try {
-            return store(call, request);
+            return store(call, op, request);
           } catch (Failure failure) {
             throw failure.toException(call.judge(failure).inDoubt);
           }
@@ -73,10 +73,11 @@ final class Writes {
     return request;
   }
 
-  private static String store(Call call, Request request) throws Failure {
+  private static String store(Call call, Op op, Request request) throws Failure {
     try (Response response = call.send(request)) {
       // Only a response that was read to its end returns its connection to the pool.
       response.bytes(Response.SMALL_JSON_BYTES);
+      op.report(response.has("dunlin-superseded"));
       return response.version();
     }
   }

@@ -41,11 +41,11 @@ class IdClockTest {
 
   @Test
   void staysAboveAnyPlausibleFloor() {
-    clock.observe(5000);
+    clock.observe("a", 5000);
     var estimate = clock.sample("a", 100, "0", 0, now);
     assertEquals(5001, time(estimate));
     assertEquals(5002, time(estimate));
-    clock.observe(30_000_000);
+    clock.observe("a", 30_000_000);
     assertEquals(151, time(clock.sample("a", 100, "0", 150, now)));
   }
 }

@@ -13,11 +13,14 @@ import java.time.Duration;
 import java.util.Base64;
 import java.util.Map;
 import java.util.Objects;
+import java.util.concurrent.atomic.AtomicBoolean;
 import java.util.stream.Collectors;
 import java.util.stream.Stream;
 
 /** One command of clients/conformance/README.md, in the client's types. */
 record Command(JsonObject json) {
+  static final AtomicBoolean SUPERSEDED = new AtomicBoolean();
+
   boolean has(String name) {
     return json.has(name) && !json.get(name).isJsonNull();
   }
@@ -76,6 +79,8 @@ record Command(JsonObject json) {
 
   private Option option(String name) {
     return switch (name) {
+      case "op" ->
+          text(name).matches("put|delete|upload|add") ? Option.superseded(SUPERSEDED) : null;
       case "ttl" -> number(name, 0) == 0 ? Option.noTtl() : Option.ttl(time(name, 0));
       case "keep_ttl" -> flag(name) ? Option.keepTtl() : null;
       case "if_absent" -> flag(name) ? Option.ifAbsent() : null;

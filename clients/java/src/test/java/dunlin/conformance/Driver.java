@@ -155,6 +155,7 @@ public final class Driver {
         yield lock.map(Lock::token).orElse(null);
       }
       case "held" -> ((Lock) handles.get(command.text("name"))).isHeld();
+      case "superseded" -> Command.SUPERSEDED.getAndSet(false);
       case "parallel" -> {
         List<Object> answers = new ArrayList<>();
         for (Future<Object> task : command.items().map(this::start).toList()) {
