@@ -29,7 +29,7 @@ PYTHON = Language(
     # Earlier releases of the package have promised both.
     default_put_is_serial=True,
     in_doubt_codes=("OUTCOME_UNKNOWN", "TIMEOUT"),
-    # It supports old nodes, so it uploads with PUT, and detects a stale watch on its own.
-    skips=("over_16_mib", "only_old_nodes", "after_a_failure_event", "the_same_codes"),
+    # It supports old nodes, and detects a stale watch on its own.
+    skips=("only_old_nodes", "after_a_failure_event", "the_same_codes"),
 )
 LANGUAGES = [PYTHON, _thin("typescript"), _thin("go"), _thin("java")]

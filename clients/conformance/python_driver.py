@@ -120,6 +120,7 @@ class Interpreter:
         self._sessions: dict[str, AsyncClient] = {}
         self._watches: dict[str, AsyncWatch] = {}
         self._locks: dict[str, AsyncLock] = {}
+        self._superseded: list[str] = []
 
     async def answer(self, command: Fields) -> Fields:
         run = self._connect if command["op"] == "connect" else self._run
@@ -144,7 +145,8 @@ class Interpreter:
     async def _run(self, command: Fields) -> object:
         db = self._sessions[command["session"]] if "session" in command else self._client
         assert db, "the first command must be `connect`"
-        db = db.with_options(**_pick(command, "keyspace", "level", "timeout"))
+        options = _pick(command, "keyspace", "level", "timeout")
+        db = db.with_options(**options, on_superseded=self._superseded.append)
         if "map" in command or "set" in command:
             return await self._run_in_collection(db, command)
         arguments = _arguments(command)
@@ -171,6 +173,9 @@ class Interpreter:
                 return await db.put_file(source=command["path"], **arguments)
             case "download":
                 return await _download(db, command["key"])
+            case "superseded":
+                keys, self._superseded = self._superseded, []
+                return bool(keys)
             case "parallel":
                 return await asyncio.gather(*map(self.answer, command["items"]))
             case _:

@@ -1,5 +1,7 @@
 """Consistency levels, the order of plain writes, and sessions."""
 
+import time
+from pathlib import Path
 from typing import Any
 
 import httpx
@@ -8,7 +10,7 @@ from dunlin.testing import Cluster, Faults
 
 from driver import Driver, command, ok, refusal
 from keyspace import Keyspace
-from proxy import Proxy, Request
+from proxy import Proxy, Request, response
 from waiting import wait_until_whole
 
 
@@ -104,6 +106,41 @@ def test_slow_responses_do_not_backdate_writes(
     assert list(keyspace.contents().values()) == [b"later"] * 8
 
 
+def test_the_floor_of_one_keyspace_moves_no_id_of_another(db: Driver, proxy: Proxy) -> None:
+    ahead = time.time_ns() // 1000 + 15_000_000
+    proxy.intercept = lambda _: response(403, f"Dunlin-Clock: {ahead}")
+    db.refusal("get", key="k", keyspace="another")
+    proxy.intercept = lambda _: None
+    db("put", key="k", value="v", level="one", timeout=3000)
+    assert int(proxy.writes[0].target.partition("write_id=")[2].split(".")[0]) < ahead
+
+
+@pytest.mark.parametrize("op", ["put", "delete", "batch", "upload"])
+def test_a_superseded_write_is_reported_and_not_retried(
+    db: Driver, keyspace: Keyspace, proxy: Proxy, tmp_path: Path, op: str
+) -> None:
+    def overtake(request: Request) -> None:
+        if request.is_write:
+            time.sleep(0.1)
+            keyspace.put("k", "other", level="all")
+
+    (path := tmp_path / "value").write_text("v")
+    fields: dict[str, Any] = {
+        "put": {"key": "k", "value": "v"},
+        "delete": {"key": "k"},
+        "batch": {"items": [command("put", key=key, value="v") for key in "jk"]},
+        "upload": {"key": "k", "path": str(path)},
+    }
+    db("superseded")
+    db(op, **fields[op], level="one")
+    assert db("superseded") is False
+    proxy.intercept = overtake
+    db(op, **fields[op], level="one")
+    assert db("superseded") is True
+    assert len(proxy.writes) == 2
+    assert keyspace.contents()[b"k"] == b"other"
+
+
 @pytest.mark.parametrize("in_batch", [False, True], ids=["put", "batch"])
 def test_a_resumed_session_overwrites_a_version_from_a_fast_clock(
     db: Driver, http: httpx.Client, keyspace: Keyspace, proxy: Proxy, in_batch: bool
@@ -121,7 +158,8 @@ def test_a_resumed_session_overwrites_a_version_from_a_fast_clock(
     db("session", name="s", token=(token := ahead.raise_for_status().headers["x-dunlin-session"]))
     proxy.requests.clear()
     if in_batch:
-        ok(*db("batch", items=[command("put", key="k", value="later")], session="s"))
+        items = [command("put", key=key, value="later") for key in "jk"]
+        assert all(map(ok, db("batch", items=items, session="s")))
     else:
         db("put", key="k", value="later", session="s")
     assert keyspace.contents()[b"k"] == b"later"

@@ -9,7 +9,7 @@ from dunlin.testing import Cluster, Faults
 
 from driver import Driver, command, ok
 from keyspace import Keyspace
-from proxy import Proxy
+from proxy import Proxy, Request, problem
 
 ODD = sorted([b"a", b"a/b", b"a%2Fb", b"%", b".", b"..", b"a:batch", b"a/map/", b"\0\xff +?#&"])
 
@@ -98,6 +98,42 @@ def test_a_removal_overrides_listed_puts_from_a_fast_clock(
         http.put(f"/v1/maps/{keyspace.name}/m/{field}", params=ahead).raise_for_status()
     for key in items(db, map="m") if op == "remove" else [None]:
         db(op, map="m", key=key)
+    assert keyspace.contents() == {}
+
+
+@pytest.mark.parametrize("fields", ["a", "ab"])
+def test_a_delete_spares_an_update_that_it_has_not_listed(
+    db: Driver, keyspace: Keyspace, proxy: Proxy, fields: str
+) -> None:
+    def update(request: Request) -> None:
+        if "dunlin-for-delete" in request.headers:
+            proxy.intercept = after_listing
+
+    def after_listing(_: Request) -> None:
+        proxy.intercept = lambda _: None
+        keyspace.put("m/map/a", "unseen")
+
+    for field in fields:
+        keyspace.put(f"m/map/{field}", "seen")
+    # The next request is a `hello`, so the update precedes any write id of the delete.
+    proxy.intercept = update
+    assert db("delete", map="m") == len(fields)
+    assert keyspace.contents() == {b"m/map/a": b"unseen"}
+
+
+@pytest.mark.parametrize("code", ["INVALID_ARGUMENT", "INVALID_LEVEL"])
+def test_a_delete_works_without_seen_versions(
+    db: Driver, keyspace: Keyspace, proxy: Proxy, code: str
+) -> None:
+    def refuse(request: Request) -> bytes | None:
+        if b"seen_version" not in request.raw:
+            return None
+        return b"" if len(proxy.writes) == 1 else problem(400, code, in_doubt=False)
+
+    for member in "ab":
+        keyspace.put(f"s/set/{member}", "")
+    proxy.intercept = refuse
+    assert db("delete", set="s") == 2
     assert keyspace.contents() == {}
 
 

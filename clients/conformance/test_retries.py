@@ -5,10 +5,11 @@ from typing import Any
 import pytest
 from dunlin.testing import Faults
 
-from driver import Driver, command, ok
+from driver import Driver, command, ok, refusal
 from keyspace import Keyspace
 from proxy import Proxy, Request, json_response, response
 
+MISS = command("get", key="missing")
 # Each write, with the value that it leaves in place of "1".
 WRITES: dict[str, tuple[dict[str, Any], bytes | None]] = {
     "put": ({"op": "put", "key": "k", "value": "2"}, b"2"),
@@ -20,6 +21,10 @@ WRITES: dict[str, tuple[dict[str, Any], bytes | None]] = {
     "append": ({"op": "append", "key": "k", "value": "2"}, b"12"),
     "update": ({"op": "update", "key": "k", "value": "2"}, b"12"),
     "batch_put": ({"op": "batch", "items": [command("put", key="k", value="2")]}, b"2"),
+    "batch_at_one": (
+        {"op": "batch", "level": "one", "items": [command("put", key="k", value="2"), MISS]},
+        b"2",
+    ),
     "batch_incr": ({"op": "batch", "items": [command("incr", key="k", by="1")]}, b"2"),
 }
 
@@ -94,7 +99,34 @@ def test_writes_whose_replies_are_all_lost_are_in_doubt(
         *answers, batch = db("parallel", items=[it | {"timeout": 1200} for it in items])
     for answer in answers + batch.get("ok", [batch]):
         assert db.is_in_doubt(answer), answer
+        assert "could apply it twice" in answer["error"]["message"]
     assert list(keyspace.contents().values()) == [b"1"] * len(items)
+
+
+@pytest.mark.parametrize("level", [None, "one"], ids=["default", "one"])
+def test_a_batch_that_was_never_sent_is_not_in_doubt(
+    db: Driver, proxy: Proxy, level: str | None
+) -> None:
+    items = [command("put", key=key, value="v") for key in "ab"]
+    for fail in (lambda: setattr(proxy, "intercept", lambda _: response(502)), proxy.close):
+        fail()
+        answer = db.ask("batch", items=items, level=level, timeout=500)
+        assert all(map(refusal, answer.get("ok", [answer])))
+    assert proxy.writes == []
+
+
+def test_a_large_put_at_one_applies_once_after_a_lost_reply(
+    db: Driver, keyspace: Keyspace, proxy: Proxy
+) -> None:
+    def overtake(request: Request) -> bytes | None:
+        if not (request.is_write and len(proxy.writes) == 1 and request.send_copy() < 300):
+            return None
+        keyspace.put("k", "later")
+        return b""
+
+    proxy.intercept = overtake
+    db("put", key="k", value=bytes(300_000), level="one")
+    assert keyspace.contents() == {b"k": b"later"}
 
 
 def test_a_read_is_retried_and_never_in_doubt(

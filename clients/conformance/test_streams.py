@@ -76,8 +76,9 @@ def test_an_upload_without_a_reply_is_in_doubt(
     assert db("download", key="k") == expected
 
 
+@pytest.mark.parametrize("level", [None, "one"], ids=["default", "one"])
 def test_an_upload_is_safe_behind_a_proxy_that_resends_puts(
-    db: Driver, keyspace: Keyspace, proxy: Proxy, path: str
+    db: Driver, keyspace: Keyspace, proxy: Proxy, path: str, level: str | None
 ) -> None:
     def resend(request: Request) -> None:
         if request.method == "PUT" and request.send_copy() < 300:
@@ -85,7 +86,7 @@ def test_an_upload_is_safe_behind_a_proxy_that_resends_puts(
 
     fill(path, 300_000)
     proxy.intercept = resend
-    db("upload", key="k", path=path)
+    db("upload", key="k", path=path, level=level)
     is_one_post = [it.method for it in proxy.writes] == ["POST"]
     assert is_one_post or keyspace.contents() == {b"k": b"later"}
 

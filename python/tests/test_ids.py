@@ -83,6 +83,24 @@ def test_without_hello_keys_follow_the_date(flaky: Client, network: Any, status:
     flaky.put_file("a", iter([b"1"]))
 
 
+def test_a_distant_client_waits_instead_of_asking_for_each_id() -> None:
+    def node(request: httpx.Request) -> httpx.Response:
+        if "/hello/" not in request.url.path:
+            times.append(int(request.url.params["write_id"].split(".")[0]) / 1e6)
+            return DONE
+        hellos.append(time.time_ns() // 1000)
+        time.sleep(0.006)
+        return httpx.Response(200, json={"time_micros": hellos[-1], "basis": "0"})
+
+    hellos, times = [], []
+    db = Client("http://db.invalid", level="one", transport=httpx.MockTransport(node))
+    for _ in range(40):
+        began = time.time()
+        db.put("a", "1")
+        assert began - 0.0021 <= times[-1] <= time.time()
+    assert len(hellos) < 30
+
+
 def test_a_mock_need_not_serve_hello() -> None:
     class Fake(httpx.BaseTransport):
         def handle_request(self, request: httpx.Request) -> httpx.Response:

@@ -164,7 +164,11 @@ class Attempts:
         if not estimate and link.is_mocked and (request.is_batch or not first.takes_write_id):
             estimate = link.clock.guess(name, link.io.wall(), None)
             link.clock.forget(name)
-        estimate = estimate or await self._hello(request)
+        if not estimate:
+            estimate = await self._hello(request)
+        elif (wait := estimate.wait) > 0:
+            self._charge(wait)
+            await link.io.sleep(wait)
         op_id = link.clock.idempotency_key(name, estimate) if first.takes_op_id else None
         for trial in writes:
             trial.op_id = op_id

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import secrets
 import threading
 from collections.abc import Callable
@@ -16,7 +17,9 @@ _SAMPLES = 3
 _ESTIMATE_SECONDS = 1.0
 # A sample lags by up to its round trip, as on a busy event loop. If a later write relied on it, it
 # could lose to one that another client has completed before.
-_MAX_ROUND_TRIP = 0.002
+_MAX_LAG = 0.002
+# A write waits out any greater lag, which costs no request. Beyond this, a `hello` may be faster.
+_MAX_ROUND_TRIP = 0.025
 _MAX_LEAD_MICROS = 20_000_000
 # A node reads the 16 bits after an id's milliseconds as a count of 1/32 microseconds. A UUID has
 # its version there, which puts it at least this far into its millisecond.
@@ -42,6 +45,13 @@ class Estimate:
     offset_micros: int = 0
     basis: str | None = None
     samples: int = 0
+    round_trip: float = math.inf
+    """The shortest of all samples, which bounds the lag of `offset_micros`."""
+
+    @property
+    def wait(self) -> float:
+        """Seconds after which an id is not older than the call that began now, less `_MAX_LAG`."""
+        return self.round_trip - _MAX_LAG
 
 
 def _micros(clock: str | int | None) -> int:
@@ -84,6 +94,7 @@ class Clock:
             if it is None or None in (it.basis, basis) or now >= it.expires_at:
                 it = self._estimates[keyspace] = Estimate(now + _ESTIMATE_SECONDS, offset)
             it.offset_micros, it.basis = max(it.offset_micros, offset), basis
+            it.round_trip = min(it.round_trip, now - asked_at)
             it.samples += _SAMPLES if basis is None else now - asked_at <= _MAX_ROUND_TRIP
             if self._floors.get(keyspace, 0) > time_micros + _MAX_LEAD_MICROS:
                 self._floors[keyspace] = _micros(clock)
