@@ -16,6 +16,7 @@
 
 mod answer;
 pub mod availability;
+mod backlog;
 mod canary;
 mod cell;
 mod chunk_key;
@@ -62,6 +63,8 @@ mod version;
 pub mod x509;
 
 pub use answer::Answer;
+#[doc(hidden)]
+pub use backlog::Backlog;
 pub use canary::Canary;
 pub use cell::{Cell, CollectionKind};
 pub use chunk_key::ChunkKey;

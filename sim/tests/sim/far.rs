@@ -60,6 +60,44 @@ fn requests_that_have_timed_out_do_not_hold_up_a_slow_link() {
 }
 
 #[test]
+fn operations_that_have_timed_out_do_not_hold_up_a_slow_link_between_nodes() {
+    let (near, far) = ("ap-southeast-1", "sa-east-1");
+    for is_write in [false, true] {
+        let cluster = Cluster::new(2).regions([near, far]).seeds(0..1);
+        cluster.run(async |net| {
+            let client = net.client_in(near).await?;
+            net.sleep(Duration::from_secs(3)).await;
+            client.put("stock", 1).consistency(Level::All).await?;
+            // After an outage, the link's congestion window is small, and grows slowly.
+            for _ in 0..3 {
+                net.inject(Fault::cut_off(far).lasting(Duration::from_secs(2)));
+                let put = client.put("stock", 1).consistency(Level::All);
+                put.timeout(Duration::from_secs(10)).await?;
+            }
+            let mut flood = tokio::task::JoinSet::new();
+            for number in 0..120 {
+                let (key, timeout) = (format!("{number:-<4000}"), Duration::from_secs(1));
+                let put = client.put(&key, 1).consistency(Level::All).timeout(timeout);
+                let get = client.get(&key).consistency(Level::All).timeout(timeout);
+                flood.spawn_local(async move {
+                    match is_write {
+                        true => put.await.is_err(),
+                        false => get.await.is_err(),
+                    }
+                });
+            }
+            assert!(flood.join_all().await.contains(&true));
+            let (start, get) = (net.elapsed(), client.get("stock"));
+            let get = get.consistency(Level::All);
+            get.timeout(Duration::from_secs(60)).await?;
+            let took = net.elapsed() - start;
+            assert!(took < Duration::from_millis(2_500), "{is_write}: {took:?}");
+            Ok(())
+        });
+    }
+}
+
+#[test]
 fn a_client_in_a_lost_region_finds_a_far_survivor_that_has_restarted() {
     let regions = ["ap-southeast-1", "ap-southeast-1", "sa-east-1"];
     Cluster::new(3)

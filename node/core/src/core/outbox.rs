@@ -34,6 +34,10 @@ pub trait Outbox {
         self.request(to, request_id, request)
     }
 
+    /// Notes that the operation of a request has timed out. The request may be dropped, and then
+    /// gets no reply.
+    fn abandon(&mut self, _to: NodeId, _request_id: u64) {}
+
     /// Takes a span that has ended, or drops it. Has no answer.
     fn span(&mut self, _span: Span) {}
 

@@ -347,6 +347,10 @@ impl Outbox for &Driver {
         (self.transport).request_traced(to, request_id, request, Some(parent))
     }
 
+    fn abandon(&mut self, to: NodeId, request_id: u64) {
+        self.transport.abandon(to, request_id);
+    }
+
     fn span(&mut self, span: Span) {
         if let Some(take) = self.spans.get() {
             take(span);

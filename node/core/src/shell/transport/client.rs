@@ -166,7 +166,7 @@ async fn serve_stream(
         table.streams.insert(number, Stream::Client(stream.clone()));
         number
     };
-    let mut writer = spawn_local(stream.queue.clone().write_to(send, stall_timeout));
+    let mut writer = spawn_local(stream.queue.clone().write_to(send, stall_timeout, None));
     let reading = async {
         let read = read_requests(&shared, &stream, number, version, &mut frames).await;
         if read.is_ok() {

@@ -7,11 +7,12 @@ use std::time::Duration;
 use bytes::{Bytes, BytesMut};
 use dunlin_protocol::codec::DecodeError;
 use dunlin_protocol::frame::{Frame, FrameError, Unknown, frame_len, read_frame_of};
-use dunlin_protocol::{Outgoing, Status, Version};
+use dunlin_protocol::{Backlog, Outgoing, Status, Version};
 use quinn::{RecvStream, SendStream, VarInt, WriteError};
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, timeout_at};
 
+use super::abandoned::Abandoned;
 use super::budget::{Budget, Gathered};
 use super::endpoint::MAX_STREAMS;
 use super::receiver::Arrival;
@@ -178,6 +179,7 @@ pub(super) enum SendError {
 #[derive(Default)]
 pub(super) struct SendQueue {
     waiting: RefCell<Outgoing>,
+    abandoned: RefCell<Abandoned>,
     /// Their share of a client's budget.
     gathered: Gathered,
     /// Notified when there is something to write, or the stream is to end.
@@ -222,6 +224,19 @@ impl SendQueue {
         Ok(waiting.len() - before)
     }
 
+    /// Notes that the last `len` bytes are a request, which may be [abandoned](Self::abandon).
+    pub(super) fn note_request(&self, id: u64, len: usize) {
+        // A short queue is sent soon anyway.
+        if self.len() > WRITE_BYTES {
+            self.abandoned.borrow_mut().note(id, self.len() - len, len);
+        }
+    }
+
+    /// Drops a request if the stream has got none of it.
+    pub(super) fn abandon(&self, id: u64) {
+        self.abandoned.borrow_mut().add(id);
+    }
+
     /// Takes back the last `len` bytes, which were pushed just now.
     pub(super) fn split_last(&self, len: usize) -> Outgoing {
         let mut waiting = self.waiting.borrow_mut();
@@ -255,14 +270,30 @@ impl SendQueue {
     ///
     /// Returns after [`finish`](Self::finish), once the other side has acknowledged everything.
     /// Fails if the stream is lost, or if the other side reads nothing for as long as
-    /// `stall_timeout`.
+    /// `stall_timeout`. What a `paced` connection cannot send soon waits here, where it can still
+    /// be abandoned.
     pub(super) async fn write_to(
         self: Rc<Self>,
         mut stream: SendStream,
         stall_timeout: Duration,
+        paced: Option<quinn::Connection>,
     ) -> Result<(), SendError> {
+        let mut backlog = Backlog::default();
         loop {
-            let chunk = self.waiting.borrow_mut().take_first(WRITE_BYTES);
+            let paced = paced.as_ref().filter(|_| !self.finishing.get());
+            let most = paced.map_or(WRITE_BYTES, |connection| {
+                backlog.capacity(|| {
+                    let quinn::ConnectionStats { udp_tx, path, .. } = connection.stats();
+                    (udp_tx.bytes, path.cwnd, path.rtt)
+                })
+            });
+            if most == 0 {
+                sleep(Backlog::CHECK_EVERY).await;
+                continue;
+            }
+            let chunk = (self.abandoned.borrow_mut())
+                .take(&mut self.waiting.borrow_mut(), most.min(WRITE_BYTES));
+            backlog.add(chunk.len());
             if !chunk.is_empty() {
                 tokio::select! {
                     biased;

@@ -13,6 +13,7 @@
 //! Everything runs on one thread, in a `LocalSet` of a current-thread runtime. The transport
 //! decides nothing about operations. Start reading at [`Transport`].
 
+mod abandoned;
 mod audit;
 mod budget;
 mod carrier;

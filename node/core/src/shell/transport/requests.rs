@@ -37,6 +37,14 @@ impl Transport {
         };
         link.request(request_id, request, parent)
     }
+
+    /// Drops a request to a peer if it still waits for a slow link.
+    pub fn abandon(&self, to: NodeId, request_id: u64) {
+        let table = self.shared.table.borrow();
+        if let Some(link) = table.peers.get(&to).and_then(|slot| slot.links.last()) {
+            link.abandon(request_id);
+        }
+    }
 }
 
 impl Shared {

@@ -142,8 +142,17 @@ impl PeerLink {
                 }
                 fits
             }
-            pushed => pushed.is_ok(),
+            Ok(len) => {
+                self.small.note_request(request_id, len);
+                true
+            }
+            Err(_) => false,
         }
+    }
+
+    /// Drops a small request if it still waits for a slow link.
+    pub(super) fn abandon(&self, request_id: u64) {
+        self.small.abandon(request_id);
     }
 
     /// Queues a reply. Replaces it by a refusal if too much waits for the peer.
@@ -206,10 +215,9 @@ fn is_dispensable(body: &PeerReplyBody) -> bool {
 /// Writes and reads the streams of a connection until it is lost.
 pub(super) async fn serve(shared: Rc<Shared>, link: Rc<PeerLink>, lanes: [Lane; 2]) {
     for ((send, frames), queue) in lanes.into_iter().zip([&link.small, &link.bulk]) {
-        let (writing, connection) = (
-            queue.clone().write_to(send, shared.settings.patience),
-            link.connection.clone(),
-        );
+        let connection = link.connection.clone();
+        let paced = Rc::ptr_eq(queue, &link.small).then(|| connection.clone());
+        let writing = (queue.clone()).write_to(send, shared.settings.patience, paced);
         spawn_local(async move {
             // Any other failure is a lost connection, which the loop below notices.
             if let Err(SendError::Stalled) = writing.await {
