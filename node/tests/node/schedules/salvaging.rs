@@ -1,6 +1,7 @@
 //! A rotten table takes a Commit with it, and a salvage uncovers the proposal in an older table.
 
 use dunlin_node::Input;
+use dunlin_protocol::message::PeerRequest;
 use dunlin_protocol::{Change, Level, Status};
 use dunlin_storage::KeyRef;
 
@@ -8,11 +9,11 @@ use super::catch_up::write;
 use super::expiry::upgrade;
 use super::healing::accept_damage;
 use super::keyspaces::within;
-use super::net::{Net, put, read, value};
+use super::net::{Body, Message, Net, put, read, value};
 
 const VALUE: &str = "acknowledged";
 
-/// The only replica of a key.
+/// The first replica of a key.
 struct Replica {
     net: Net,
     node: usize,
@@ -21,10 +22,15 @@ struct Replica {
 }
 
 impl Replica {
+    /// Creates the only replica of a serial key.
     fn new() -> Self {
+        Self::among(1, Level::Serial)
+    }
+
+    fn among(replicas: u8, level: Level) -> Self {
         let mut net = Net::on_disks(3, 3, 64 << 10, |_| {});
         upgrade(&mut net);
-        let keyspace = net.create_keyspace("single", 1);
+        let keyspace = net.create_keyspace("few", replicas);
         let topology = net.nodes[0].placement().topology();
         let partition = topology.partition_of(keyspace, b"k");
         let replicas = topology.replicas(keyspace, partition).expect("placed");
@@ -34,13 +40,18 @@ impl Replica {
             keyspace,
             key: b"k",
         };
-        let serial = |text| within(keyspace, put("k", text, Level::Serial));
-        write(&mut net, node, serial("earlier"));
+        let put = |text| within(keyspace, put("k", text, level));
+        write(&mut net, node, put("earlier"));
         net.pass_seconds(2);
+        if level != Level::Serial {
+            flush(&net, node);
+        }
         net.stalled[node] = true;
-        let request = net.ask(node, serial(VALUE));
-        flush(&net, node);
-        net.input(node, Input::Durable);
+        let request = net.ask(node, put(VALUE));
+        if level == Level::Serial {
+            flush(&net, node);
+            net.input(node, Input::Durable);
+        }
         net.resume(node);
         assert_eq!(net.wait_for(request).status, Status::Ok);
         let acknowledged = net.wall().0;
@@ -173,4 +184,42 @@ fn damage_that_appears_during_a_salvage_is_salvaged_too() {
     let sizes = engine.sizes();
     let keys = sizes.get(&replica.key.keyspace).map_or(0, |it| it.keys);
     assert_eq!(keys, 0, "the digest is corrected");
+}
+
+#[test]
+fn no_read_shows_an_uncovered_value_while_another_replica_has_the_newer_one() {
+    let mut replica = Replica::among(2, Level::All);
+    replica.rot();
+    let KeyRef {
+        keyspace,
+        partition,
+        ..
+    } = replica.key;
+    let (net, node) = (&mut replica.net, replica.node);
+    // Neither replica can heal from the other.
+    for engine in &net.engines {
+        engine.mark_suspect(partition).expect("marked");
+    }
+    net.pass_seconds(25);
+    let (gone, epoch) = (Vec::new(), net.nodes[node].placement().epoch());
+    net.decide(node, Change::Recover { gone, epoch });
+    // The replicas cannot merge until these are delivered.
+    let merges = |it: &Message| match &it.body {
+        Body::Request(_, request) => {
+            matches!(request, PeerRequest::Scan(_) | PeerRequest::Repair(_))
+        }
+        _ => false,
+    };
+    net.hold(merges);
+    net.pass_seconds(20);
+    assert!(!net.nodes[node].is_damaged(keyspace, partition));
+    let read = || within(keyspace, read("k", Level::One));
+    assert_eq!(value(&net.operate(node, read())), Some(VALUE.as_bytes()));
+    // The salvaged replica is the only one that answers.
+    net.hold(move |it| merges(it) || it.register().is_some());
+    let request = net.ask(node, read());
+    let found = net.wait_for(request);
+    assert_eq!(found.status, Status::ReadTimeout, "{found:?}");
+    net.let_go();
+    replica.assert_recovers();
 }

@@ -17,7 +17,8 @@ pub(in crate::trial) struct Observation {
     pub(in crate::trial) node: NodeId,
     /// Whether the node knows the newest topology.
     pub(in crate::trial) is_up_to_date: bool,
-    /// Whether the node knows of damage in the partition, and so answers nobody.
+    /// Whether the node knows of damage in the partition, and so answers nobody. After a salvage,
+    /// it answers only together with all other replicas.
     pub(in crate::trial) is_damaged: bool,
     /// The watermarks, in the time of the run.
     pub(in crate::trial) fresh: Option<Tick>,
@@ -47,10 +48,8 @@ pub(in crate::trial) fn observations_in(
             partition,
         })?;
 
-        let is_replica = topology
-            .replicas(keyspace, partition)?
-            .since(node)
-            .is_some();
+        let replicas = topology.replicas(keyspace, partition)?;
+        let is_replica = replicas.since(node).is_some();
         if !is_replica && fresh.is_none() {
             return None;
         }
@@ -68,7 +67,7 @@ pub(in crate::trial) fn observations_in(
         Some(Observation {
             node,
             is_up_to_date: Some(topology.epoch) == newest,
-            is_damaged: probe.is_damaged(keyspace, partition),
+            is_damaged: probe.is_damaged(keyspace, partition) || replicas.has_only_followers(),
             fresh: time(fresh),
             complete: time(complete),
             head: register.head(),

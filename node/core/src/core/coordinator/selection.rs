@@ -73,6 +73,7 @@ impl Selection {
             return Self::of(keyspace, Access::Write, options, list, cx);
         }
         let near = Self::near(keyspace, options, fresh, list, cx);
+        let near = near.filter(|_| !list.quorums.follow_salvage());
         near.map_or_else(|| Self::of(keyspace, Access::Read, options, list, cx), Ok)
     }
 
@@ -103,6 +104,14 @@ impl Selection {
         if selection.is_err() && options.is_default {
             let stronger = RequestOptions::at(options.consistency.in_any_region());
             return Self::of(keyspace, access, &stronger, list, cx);
+        }
+        // A salvage may have uncovered an overwritten value (docs/protocol.md 2.5).
+        if access == Access::Read
+            && list.quorums.follow_salvage()
+            && let Ok(it) = &selection
+            && (matches!(it.scope, Scope::Within(_)) || !it.level.is_quorum(list.replicas))
+        {
+            return Ok(Self::new(Level::Quorum, Scope::All, it.name));
         }
         selection
     }
