@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use dunlin_client::Client;
 use dunlin_node_core::config::LISTED_KEY_BYTES;
-use dunlin_protocol::Level;
+use dunlin_protocol::{Epoch, Level, Replicas};
 
 use crate::trial::journal::{Journal, RETRY};
 
@@ -15,6 +15,25 @@ use crate::trial::journal::{Journal, RETRY};
 const OVERLAP: Duration = Duration::from_secs(5);
 /// The time between two batches.
 const EVERY: Duration = Duration::from_millis(250);
+/// The inserts slow down once a move begins that may take longer than this. Each move would
+/// otherwise copy several times as many keys as the one before it.
+const LONG_MOVE: Duration = Duration::from_secs(600);
+
+/// The number of keys in a batch. It never falls during a move, which has to end under that load.
+struct Pace {
+    count: usize,
+    /// The number of the partition's placement.
+    placement: Epoch,
+}
+
+impl Pace {
+    fn follow(&mut self, replicas: &Replicas, time_to_copy: impl FnOnce() -> Duration) {
+        let is_new = std::mem::replace(&mut self.placement, replicas.number) != replicas.number;
+        if is_new && replicas.new.is_some() && time_to_copy() > LONG_MOVE {
+            self.count = 1;
+        }
+    }
+}
 
 fn stem(number: u64) -> String {
     format!("insert-{number:07}")
@@ -53,7 +72,14 @@ pub(in crate::trial) async fn insert(journal: Rc<Journal>, client: Client, count
         let mut names = (0..).map(|it: u32| format!("{}-{it}/map/x", stem(number)));
         names.find(|it| partition_of(it.as_bytes()) == partition)
     });
+    let placement = journal.replicas(key, &topology).map(|it| it.number);
+    let placement = placement.unwrap_or_default();
+    let mut pace = Pace { count, placement };
     loop {
+        if let Some(replicas) = journal.replicas(key, &journal.topology()) {
+            pace.follow(replicas, || time_to_copy(&journal));
+        }
+        let count = pace.count;
         let client = client.in_keyspace(&journal.name_of(subject.space));
         let put = |name| client.put(name, "0").consistency(Level::One).timeout(RETRY);
         let puts = Vec::from_iter(names.by_ref().take(count).map(put));
@@ -61,5 +87,30 @@ pub(in crate::trial) async fn insert(journal: Rc<Journal>, client: Client, count
         journal.inserted.update(|it| it + count as u64);
         client.write_many(puts).await;
         journal.pause(next.since(journal.now())).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use dunlin_protocol::NodeId;
+
+    use super::*;
+
+    #[test]
+    fn inserts_slow_down_only_when_a_long_move_begins() {
+        let (count, placement) = (50, Epoch(1));
+        let mut pace = Pace { count, placement };
+        let mut replicas = Replicas::founded(placement, [NodeId(1)]);
+        let mut check = |replicas: &Replicas, time, count| {
+            pace.follow(replicas, || time);
+            assert_eq!(pace.count, count);
+        };
+        replicas.retarget(Epoch(2), &[NodeId(2)], &[]);
+        check(&replicas, LONG_MOVE, 50);
+        check(&replicas, 9 * LONG_MOVE, 50);
+        replicas.finish(Epoch(3));
+        check(&replicas, 9 * LONG_MOVE, 50);
+        replicas.retarget(Epoch(4), &[NodeId(3)], &[]);
+        check(&replicas, 9 * LONG_MOVE, 1);
     }
 }
