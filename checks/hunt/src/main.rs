@@ -1,5 +1,6 @@
 //! `dunlin-hunt`: looks for seeds with which Dunlin breaks a promise.
 
+mod interruption;
 mod latencies;
 mod pairs;
 mod plot;
@@ -193,6 +194,7 @@ fn main() -> ExitCode {
         (None, None) => 0..1,
     };
     name_seed_on_panic();
+    interruption::report_on_signal(arguments.json);
     let succeeded = if canaries.is_empty() {
         let summary = run(&arguments, None, seeds);
         let gaps = [summary.missing(&arguments), summary.weaknesses(&arguments)].concat();
@@ -310,7 +312,9 @@ fn run(arguments: &Arguments, canary: Option<Canary>, seeds: Range<u64>) -> Summ
                         return;
                     }
                     REPEAT.set(Some(command(arguments, canary, seed)));
+                    interruption::note_start(seed);
                     let report = trial.report(seed);
+                    interruption::note_end(&report.verdict);
                     // A seed that fails anyway proves nothing.
                     let has_caught = canary
                         .is_some_and(|it| canary::caught(it, &report.verdict).is_some())

@@ -1,9 +1,13 @@
 //! Tests of Dunlin's own simulation: some seeds pass, a seed always gives the same run, a canary
 //! is caught, and wrong arguments are refused.
 
+use std::io::{Read, read_to_string};
+use std::process::Stdio;
 use std::thread;
 
 use dunlin_sim::trial::simulate;
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
 
 /// Avoids `CARGO_BIN_EXE_dunlin-hunt`: the shell of `.cargo/rustc` drops variables with a hyphen.
 fn command() -> std::process::Command {
@@ -133,6 +137,43 @@ fn a_small_scale_run_loses_nothing_and_writes_its_tables() {
         text.contains("| Packets/s |") && !text.contains("stale"),
         "{text}"
     );
+}
+
+/// Signals a hunt once it has printed a line. Returns its exit code and last line.
+fn interrupt(arguments: &[&str], signal: Signal) -> (Option<i32>, String) {
+    dunlin_tidy::deadline();
+    let mut command = command();
+    let piped = command.stdout(Stdio::piped()).stderr(Stdio::piped());
+    let mut hunt = piped.args(arguments).spawn().expect("runs");
+    // Nobody reads the rest of a trace, so its seed cannot end.
+    let first = match arguments.contains(&"--trace") {
+        true => hunt.stderr.as_mut().expect("piped").read_exact(&mut [0]),
+        false => hunt.stdout.as_mut().expect("piped").read_exact(&mut [0]),
+    };
+    first.expect("it prints");
+    kill(Pid::from_raw(hunt.id() as i32), signal).expect("it runs");
+    let printed = read_to_string(hunt.stdout.take().expect("piped")).expect("text");
+    let last = printed.lines().last().unwrap_or_default().to_owned();
+    (hunt.wait().expect("it ends").code(), last)
+}
+
+#[test]
+fn a_signal_names_the_running_seeds() {
+    for (signal, code) in [(Signal::SIGINT, 130), (Signal::SIGTERM, 143)] {
+        let expected = "interrupted: 0 seeds passed, 0 failed [], 1 still running [7]";
+        let ended = interrupt(&["--seed", "7", "--trace"], signal);
+        assert_eq!(ended, (Some(code), expected.to_owned()));
+    }
+}
+
+#[test]
+#[ignore = "long"]
+fn a_signal_counts_the_finished_seeds() {
+    let arguments = ["--seeds", "0..1000", "--threads", "1", "--json"];
+    let (_, last) = interrupt(&arguments, Signal::SIGTERM);
+    let count: serde_json::Value = serde_json::from_str(&last).expect("an object");
+    assert!(count["passed"].as_u64() >= Some(1), "{count}");
+    assert_eq!(count["failed"], serde_json::json!([]));
 }
 
 #[test]
