@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use cargo_metadata::{DependencyKind, Package, Target, TargetKind};
 
-use crate::workspace::{assert_none, metadata, short_name};
+use crate::workspace::{assert_none, files, metadata, read, short_name, shown, without_comments};
 
 /// Every crate of the workspace and which others it may use.
 const MAY_USE: &[(&str, &[&str])] = &[
@@ -143,4 +143,22 @@ fn crates_have_one_integration_binary_at_most() {
         .filter(|p| count(p) > 1)
         .map(|p| format!("{} has {}", p.name, count(p)));
     assert_none("one integration binary a crate", &many.collect::<Vec<_>>());
+}
+
+#[test]
+fn every_test_is_in_a_target_that_cargo_tests() {
+    let metadata = metadata();
+    let packages = metadata.workspace_packages();
+    let targets = packages.iter().flat_map(|it| &it.targets);
+    let mut violations = Vec::new();
+    for target in targets.filter(|it| !it.test && !it.is_custom_build()) {
+        let folder = target.src_path.parent().expect("a file is in a folder");
+        for file in files(folder.as_std_path(), "rs") {
+            let code = without_comments(&read(&file));
+            if code.contains("#[test]") || code.contains("#[tokio::test") {
+                violations.push(shown(&file));
+            }
+        }
+    }
+    assert_none("these tests never run: set `test = true`", &violations);
 }
