@@ -96,6 +96,7 @@ impl Plan {
             parts,
             layout,
             version: match parts.has(Part::Upgrade) {
+                true if seed.fork("version", 0).chance(0.3) => Version(Version::NEWEST.0 - 1),
                 true if needs_2 => Version::REGIONS,
                 true => Version::OLDEST,
                 false => Version::NEWEST,
