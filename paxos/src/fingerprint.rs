@@ -20,9 +20,13 @@ impl Fingerprint {
     ///
     /// It leaves out what may differ between two attempts at one write: the way in which a value
     /// was uploaded, the greatest length of an append, which nodes lower to that of the keyspace,
-    /// and a condition that is listed twice. That is how a sender marks a condition which it has
-    /// derived from the present version.
+    /// a default TTL, and a condition that is listed twice. That is how a sender marks a condition
+    /// which it has derived from the present version.
     pub(crate) fn of(action: &Action) -> Option<Self> {
+        Self::of_form(action, Mutation::without_default_ttl)
+    }
+
+    fn of_form(action: &Action, form: fn(&Mutation) -> Mutation) -> Option<Self> {
         let Action::Write {
             conditions,
             mutation,
@@ -31,7 +35,7 @@ impl Fingerprint {
             return None;
         };
         let mut fields = Fields(blake3::Hasher::new());
-        fields.mutation(mutation);
+        fields.mutation(&form(mutation));
         let is_own = |one: &&Condition| conditions.iter().filter(|c| c == one).count() == 1;
         // The order of conditions has no meaning.
         let own = conditions.iter().filter(is_own).map(|condition| {
@@ -54,7 +58,11 @@ impl Fingerprint {
             Action::Write { conditions, .. } if conditions.iter().any(is_later) => CONDITIONS,
             _ => 0,
         };
-        Self::of(action).is_some_and(|other| (other.0 ^ self.0) & !ignored == 0)
+        // Before version 5, a fingerprint includes the default TTL.
+        [Mutation::without_default_ttl, Mutation::unmarked]
+            .into_iter()
+            .filter_map(|form| Self::of_form(action, form))
+            .any(|other| (other.0 ^ self.0) & !ignored == 0)
     }
 
     /// Returns the fingerprint that a pair of a lineage has in place of a stamp, if it has one.
@@ -149,7 +157,7 @@ impl Fields {
 
 #[cfg(test)]
 mod tests {
-    use dunlin_protocol::{Manifest, UploadId};
+    use dunlin_protocol::{Manifest, UploadId, Version};
 
     use super::*;
 
@@ -186,6 +194,34 @@ mod tests {
                 16117515268458208091
             ]
         );
+    }
+
+    #[test]
+    fn only_a_default_ttl_may_differ_in_a_retry() {
+        let (old, new) = (Version(4), Version::PLAIN_WRITES);
+        for bare in [put(b"v", &[], 0), Mutation::increment(1)] {
+            let with = |(ttl, version)| {
+                let mut mutation = bare.clone();
+                mutation.expire_by_default(ttl, version);
+                mutation
+            };
+            for (first, retry, is_same) in [
+                ((7, new), (8, new), true),
+                ((0, new), (8, new), true),
+                ((7, new), (0, new), true),
+                ((7, old), (7, new), true),
+                // A TTL that the write names has the same form as an old default.
+                ((7, old), (8, old), false),
+                ((7, new), (8, old), false),
+            ] {
+                let action = Action::Write {
+                    conditions: Vec::new(),
+                    mutation: with(retry),
+                };
+                let is_repeated = of(&[], with(first)).is_repeated_by(&action, Stamp::ZERO);
+                assert_eq!(is_repeated, is_same, "{first:?} {retry:?}");
+            }
+        }
     }
 
     #[test]

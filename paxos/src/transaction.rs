@@ -6,7 +6,7 @@ use std::time::Duration;
 use dunlin_protocol::register::RecordView;
 use dunlin_protocol::transaction::{
     Decision, ITEM_BYTES, Item, ItemOutcome, MAX_BYTES, Step, Update, decision_key, decode, encode,
-    next_try,
+    in_form, next_try,
 };
 use dunlin_protocol::{
     Canary, Condition, Content, Key, Millis, Mutation, OpId, Outcome, Size, Stamp, Status, Times,
@@ -44,8 +44,8 @@ pub enum TransactionEffect {
 
 #[derive(Debug)]
 enum Goal {
-    /// To run these items, which have this hash.
-    Run(Vec<Item>, u64),
+    /// To run these items. Their request has the first hash, or the second before version 5.
+    Run(Vec<Item>, [u64; 2]),
     /// To tell the outcome.
     Query,
     /// X7: only to free keys.
@@ -112,12 +112,13 @@ impl Transaction {
 
     /// Runs checked items, which came as these bytes.
     pub fn run(id: OpId, times: &Times, items: Vec<Item>, request: &[u8]) -> Self {
-        let hash = blake3::hash(request)
-            .as_bytes()
-            .first_chunk()
-            .copied()
-            .map_or(0, u64::from_le_bytes);
-        Self::new(id, times, Goal::Run(items, hash), Vec::new())
+        // A default TTL may differ between attempts.
+        let hashes = [Mutation::without_default_ttl, Mutation::unmarked].map(|form| {
+            let hash = blake3::hash(in_form(request, form).as_deref().unwrap_or(request));
+            let first = hash.as_bytes().first_chunk();
+            first.copied().map_or(0, u64::from_le_bytes)
+        });
+        Self::new(id, times, Goal::Run(items, hashes), Vec::new())
     }
 
     /// Finds out whether a transaction has committed. If it has not, it never will.
@@ -335,7 +336,7 @@ impl Transaction {
         }
         self.may_commit = !updates.is_empty();
         let decision = Decision::Evaluated {
-            request: *request,
+            request: request[0],
             outcomes,
             updates,
         };
@@ -406,7 +407,9 @@ impl Transaction {
             }
             (None, _) => Outcome::of(Status::OutcomeUnknown),
             (Some(Decision::Cancelled), _) => Outcome::of(Status::NotApplied),
-            (Some(Decision::Evaluated { request, .. }), Goal::Run(_, own)) if request != own => {
+            (Some(Decision::Evaluated { request, .. }), Goal::Run(_, own))
+                if !own.contains(request) =>
+            {
                 Outcome::because(Status::OpIdReused, "that transaction had other items")
             }
             (Some(Decision::Evaluated { outcomes, .. }), Goal::Query)

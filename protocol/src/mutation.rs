@@ -6,6 +6,10 @@ use serde::{Deserialize, Serialize};
 use crate::manifest::Manifest;
 use crate::record::{Attributes, Content};
 use crate::time::{Millis, OpId};
+use crate::version::Version;
+
+/// The highest byte of a TTL that is the keyspace's default, and that the write did not name.
+const DEFAULT_TTL: u64 = 0xdf << 56;
 
 /// What a write does to a key.
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Serialize, Deserialize)]
@@ -106,6 +110,51 @@ impl Mutation {
         }
     }
 
+    /// Like [`expire_new`](Self::expire_new), with the keyspace's default TTL. From version 5, it
+    /// is marked as such, so that a retry is recognized after a change of the default.
+    #[doc(hidden)]
+    pub fn expire_by_default(&mut self, millis: u64, version: Version) {
+        let is_marked = version >= Version::PLAIN_WRITES && millis >> 56 == 0;
+        if millis > 0 {
+            self.expire_new(millis | if is_marked { DEFAULT_TTL } else { 0 });
+        }
+    }
+
+    /// Returns the mutation as the application wrote it, without a marked default TTL.
+    #[doc(hidden)]
+    pub fn without_default_ttl(&self) -> Self {
+        let mut bare = self.clone();
+        match &mut bare {
+            Self::Put { ttl_millis, .. } | Self::PutChunked { ttl_millis, .. }
+                if unmarked_ttl(*ttl_millis) != *ttl_millis =>
+            {
+                *ttl_millis = 0;
+            }
+            Self::Edit { expiry, .. } if matches!(*expiry, Expiry::IfNew(it) if unmarked_ttl(it) != it) =>
+            {
+                *expiry = Expiry::Keep;
+            }
+            _ => {}
+        }
+        bare
+    }
+
+    /// Returns the mutation as it is sent before version 5, without the mark of a default TTL.
+    #[doc(hidden)]
+    pub fn unmarked(&self) -> Self {
+        let mut unmarked = self.clone();
+        if let Self::Put { ttl_millis, .. }
+        | Self::PutChunked { ttl_millis, .. }
+        | Self::Edit {
+            expiry: Expiry::IfNew(ttl_millis),
+            ..
+        } = &mut unmarked
+        {
+            *ttl_millis = unmarked_ttl(*ttl_millis);
+        }
+        unmarked
+    }
+
     /// See [`Attributes::drop_stale_digests`].
     #[doc(hidden)]
     pub fn drop_stale_digests(&mut self) {
@@ -187,8 +236,17 @@ impl Expiry {
     }
 }
 
+fn unmarked_ttl(ttl_millis: u64) -> u64 {
+    let millis = ttl_millis ^ DEFAULT_TTL;
+    if millis >> 56 == 0 {
+        millis
+    } else {
+        ttl_millis
+    }
+}
+
 pub(crate) fn after(op_id: OpId, ttl_millis: u64) -> Millis {
-    match ttl_millis {
+    match unmarked_ttl(ttl_millis) {
         0 => Millis::NONE,
         ttl => Millis(op_id.wall().0.saturating_add(ttl)),
     }

@@ -71,7 +71,7 @@ statuses! {
     12 OutcomeUnknown "OUTCOME_UNKNOWN" http 504 exit 6 indefinite "It is no longer known whether the operation was applied. Read the key."
     13 Redraw "REDRAW" http 409 exit 7 definite "The operation id is too old or too new. Nothing was changed. Send the operation with a new id."
     14 OpExpired "OP_EXPIRED" http 410 exit 7 definite "The operation id is older than 2 minutes and has expired. An earlier attempt may have been applied: read the key before you send the operation with a new id."
-    15 OpIdReused "OP_ID_REUSED" http 409 exit 7 definite "The operation id was used for another write. Use a new one."
+    15 OpIdReused "OP_ID_REUSED" http 409 exit 7 definite "The operation id was used for another write, which has taken effect. If this was meant as a retry, do not send it again: read the key. Only a separate write needs a new id."
     16 ClockSkew "CLOCK_SKEW" http 503 exit 7 definite "A clock is too far off. Synchronize the clocks of the nodes (NTP) and try again."
     17 StaleEpoch "STALE_EPOCH" http 409 exit 5 definite "The request was made for an older topology. Fetch the newer one and try again."
     18 NotReplica "NOT_REPLICA" http 421 exit 5 definite "This node has no replica of the key. Fetch the topology and ask a node that has one."

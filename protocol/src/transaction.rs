@@ -126,6 +126,17 @@ pub fn decode<T: DeserializeOwned>(content: Option<&Content>) -> Option<T> {
     rmp_serde::from_slice(content?.bytes()?).ok()
 }
 
+/// Returns a request with its mutations in another form, or `None` if that changes nothing.
+pub fn in_form(request: &[u8], form: fn(&Mutation) -> Mutation) -> Option<Bytes> {
+    let (mut items, mut differs) = (rmp_serde::from_slice::<Vec<Item>>(request).ok()?, false);
+    for mutation in items.iter_mut().filter_map(|it| it.mutation.as_mut()) {
+        let other = form(mutation);
+        differs |= other != *mutation;
+        *mutation = other;
+    }
+    differs.then(|| encode(&items))
+}
+
 /// Returns the action that carries a transaction's items, or a step.
 pub fn to_action(value: &impl Serialize) -> Action {
     let edit = Edit::Append {

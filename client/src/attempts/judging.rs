@@ -16,7 +16,7 @@ const LONGEST_FETCH: Duration = Duration::from_secs(60);
 
 /// Why a write with a [stale](is_stale) stamp is in doubt.
 pub(crate) const STALE_STAMP: &str =
-    "a clock stood still or jumped, so the write may have lost to an earlier one: write again";
+    "a clock stood still or jumped, so the write may have lost to an earlier one";
 
 /// Whether an id that was generated `elapsed` ago is far behind a node's time.
 pub(crate) fn is_stale(id: OpId, elapsed: Duration, now: Millis) -> bool {

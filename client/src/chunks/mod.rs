@@ -18,7 +18,7 @@ use crate::attempts::Attempts;
 pub use download::Download;
 pub(crate) use download::Origin;
 pub(crate) use source::{Length, Source};
-pub(crate) use upload::{Payload, Upload};
+pub(crate) use upload::{Cut, Payload, Upload};
 
 /// Maximum number of chunks that an upload or a download holds in memory if the nodes are near.
 const MIN_WINDOW: usize = 4;

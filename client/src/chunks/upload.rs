@@ -32,11 +32,13 @@ pub(crate) struct Upload {
     pub(crate) id: UploadId,
     /// Whether some chunks may be there already.
     pub(crate) is_resumed: bool,
+    /// Whether the chunks are only hashed, because an earlier upload has stored them.
+    pub(crate) is_dry: bool,
     /// Whether the chunks are paced.
     pub(crate) is_background: bool,
     /// Maximum length of the value.
     pub(crate) max_len: u64,
-    /// Consistency of the chunks: a quorum or above.
+    /// Consistency of the chunks.
     pub(crate) consistency: Consistency,
     /// How long a chunk may take while no data moves.
     pub(crate) timeout: Duration,
@@ -48,6 +50,14 @@ pub(crate) enum Payload {
     Whole(Bytes),
     /// All chunks are stored.
     Chunks(Manifest),
+}
+
+/// What has been read of a value. An upload that was refused can continue from here.
+#[derive(Default)]
+pub(crate) struct Cut {
+    hashes: Vec<[u8; 32]>,
+    total: u64,
+    whole: blake3::Hasher,
 }
 
 /// Stores a chunk, and returns how long that took.
@@ -105,6 +115,11 @@ impl Upload {
         &self,
         source: &mut Source<'_>,
         len: Length,
+        Cut {
+            hashes,
+            total,
+            whole,
+        }: &mut Cut,
     ) -> Result<Payload, Error> {
         let chunk_len = self.core.options().chunk_len;
         if !(Manifest::MIN_CHUNK_LEN..=Manifest::MAX_CHUNK_LEN).contains(&chunk_len) {
@@ -133,8 +148,7 @@ impl Upload {
             _ => Ok(()),
         };
         check(0, false)?;
-        let (mut window, mut hashes) = (Window::new(self), Vec::new());
-        let (mut total, mut whole) = (0, blake3::Hasher::new());
+        let mut window = Window::new(self);
         loop {
             let piece = poll_fn(|context| {
                 // A failure ends the upload even while the source has nothing.
@@ -150,27 +164,32 @@ impl Upload {
             })
             .await?;
             let is_end = piece.len() < chunk_len as usize;
-            total += piece.len() as u64;
-            check(total, is_end)?;
-            if hashes.is_empty() && is_end && Self::is_whole(piece.len(), chunk_len) {
+            *total += piece.len() as u64;
+            let checked = check(*total, is_end);
+            if checked.is_ok()
+                && hashes.is_empty()
+                && is_end
+                && Self::is_whole(piece.len(), chunk_len)
+            {
                 return Ok(Payload::Whole(piece));
             }
-            if !piece.is_empty() {
-                whole.update(&piece);
-                let hash = *blake3::hash(&piece).as_bytes();
+            let (index, hash) = (hashes.len(), *blake3::hash(&piece).as_bytes());
+            whole.update(&piece);
+            hashes.extend((!piece.is_empty()).then_some(hash));
+            checked?;
+            if !piece.is_empty() && !self.is_dry {
                 let chunk = ChunkKey {
                     partition: self.partition,
                     upload: self.id,
-                    index: hashes.len() as u32,
+                    index: index as u32,
                     hash,
                 };
                 // Too few live replicas end an upload only at its beginning.
-                let if_unavailable = if hashes.len() > MIN_WINDOW {
+                let if_unavailable = if index > MIN_WINDOW {
                     IfUnavailable::Wait
                 } else {
                     IfUnavailable::Fail
                 };
-                hashes.push(hash);
                 let upload = self.clone();
                 window.chunks.push(Box::pin(async move {
                     if upload.is_background {
@@ -191,7 +210,7 @@ impl Upload {
         })
         .await?;
         let hash = *whole.finalize().as_bytes();
-        Manifest::new(self.id, chunk_len, total, hash, &hashes)
+        Manifest::new(self.id, chunk_len, *total, hash, hashes)
             .map(Payload::Chunks)
             .map_err(|error| Error::refused(Status::ValueTooLarge, error.to_string()))
     }

@@ -271,12 +271,12 @@ impl Core {
             batch.is_write(),
         );
         let is_bulk = is_write || !terms.is_automatic;
-        let pending = connection
+        let mut pending = connection
             .batch(batch, is_bulk, self.options.max_bytes_in_flight as usize)
             .ok()?;
         self.sent.fetch_add(count as u64, Ordering::Relaxed);
         let timing = shape.and_then(|it| self.avoidance.time(node, it));
-        let reply = tokio::time::timeout_at(self.ticks.instant(until), pending).await;
+        let reply = tokio::time::timeout_at(self.ticks.instant(until), &mut pending).await;
         let (reply, now) = (reply.ok().and_then(Result::ok), self.ticks.now());
         if let Some(timing) = timing {
             timing.end(reply.as_ref());
@@ -285,7 +285,7 @@ impl Core {
         let Some(reply) = reply else {
             self.session().unanswered(node, now);
             *failure = Some(Status::Timeout);
-            return in_doubt();
+            return in_doubt().filter(|_| !pending.withdraw());
         };
         self.saw_epoch(reply.epoch);
         self.session().replied(node, sent, now, &reply);
@@ -295,7 +295,7 @@ impl Core {
                     let written = body
                         .results
                         .iter_mut()
-                        .filter(|it| **it == BatchResult::Written);
+                        .filter(|it| matches!(it, BatchResult::Written | BatchResult::Superseded));
                     written.for_each(|it| *it = BatchResult::Unknown);
                 }
                 Some(body.results)
@@ -402,6 +402,10 @@ impl ItemAttempt {
                 None => with(Status::NotFound, version),
             },
             BatchResult::Written if is_write => with(Status::Ok, self.op_id),
+            BatchResult::Superseded if is_write => Outcome {
+                message: dunlin_protocol::phrase::SUPERSEDED.to_owned(),
+                ..with(Status::Ok, self.op_id)
+            },
             BatchResult::Unknown if is_write => {
                 Outcome::because(Status::OutcomeUnknown, STALE_STAMP)
             }

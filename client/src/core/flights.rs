@@ -26,6 +26,14 @@ pub(super) struct Flights {
 type Dialing = Pin<Box<dyn Future<Output = Dialed> + Send>>;
 
 impl Flights {
+    /// Gives up all `queued` attempts if they still wait for a busy link. Returns whether it is
+    /// certain that none is ever sent.
+    pub(super) fn withdraw(&mut self, queued: usize) -> bool {
+        self.sent.len() == queued
+            && self.sent.iter().all(|it| it.1.is_unsent())
+            && self.sent.drain(..).all(|it| it.1.withdraw())
+    }
+
     /// Returns when to stop waiting, if the attempt times out at `until`.
     pub(super) fn deadline(&self, until: Tick) -> Tick {
         let connects_by = self.connects_by.filter(|_| self.connecting.is_some());

@@ -16,6 +16,7 @@ mod operating;
 mod own;
 mod pacing;
 mod polling;
+mod probing;
 mod ranking;
 mod rejection;
 mod rollback;
@@ -27,6 +28,7 @@ pub(crate) use failover::IfUnavailable;
 pub(crate) use names::{Names, decode_topology};
 pub(crate) use operating::{Ended, Start};
 pub(crate) use polling::{Answered, Cause, FeedRequest, Miss};
+pub(crate) use probing::is_limit;
 
 use std::future::Future;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};

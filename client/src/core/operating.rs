@@ -5,13 +5,14 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use dunlin_protocol::{
-    Action, Condition, Consistency, Epoch, Millis, NodeId, OpId, Operation, Outcome,
+    Action, Condition, Consistency, Epoch, Level, Millis, NodeId, OpId, Operation, Outcome,
     RegionalReceipt, RequestOptions, Stamp, Status, Version,
 };
 
 use super::asking::{too_old, unsent};
 use super::avoiding::Shape;
 use super::flights::Flights;
+use super::probing::is_limit;
 use super::{ANSWER_TIMEOUT, Core, FirstAttempt, gates, rollback};
 use crate::attempts::{Attempts, Event, Step};
 use crate::net::connection::Closed;
@@ -22,6 +23,8 @@ pub(crate) enum Start {
     Singly,
     /// The operation itself, a delete that removes no later version (docs/protocol.md 2.14).
     Removing(Stamp),
+    /// A read at `all`, which precedes a read at `session` of a key that the session has evicted.
+    AtAll,
     /// The owner of its [`WriteId`](crate::WriteId) may have made it.
     Remote { is_plain: bool },
     /// An automatic batch if possible.
@@ -39,7 +42,8 @@ pub(crate) struct Ended {
     pub(crate) is_displaced: bool,
     /// The regions that answered, if a node has told them.
     pub(crate) receipt: Option<Box<RegionalReceipt>>,
-    /// The refusal of this call, if only earlier calls leave its write in doubt.
+    /// The refusal of this call, if only earlier calls leave its write in doubt, or did until a
+    /// probe ruled them out.
     pub(crate) refused_with: Option<Box<Outcome>>,
 }
 
@@ -83,7 +87,7 @@ impl Core {
         }
         let Some(observer) = &self.options.observer else {
             return self
-                .carry_out(operation, options, timeout, expires_at, first)
+                .conduct(operation, options, timeout, expires_at, first)
                 .await;
         };
         let observed = match &mut first {
@@ -96,10 +100,69 @@ impl Core {
             (None, None) => observer.began(&operation),
         };
         let ended = self
-            .carry_out(operation, options, timeout, expires_at, first)
+            .conduct(operation, options, timeout, expires_at, first)
             .await;
         observer.ended(number, ended.op_id, &ended.outcome);
         ended
+    }
+
+    /// Carries an operation out, with the request that may have to precede or follow it.
+    async fn conduct(
+        self: &Arc<Self>,
+        operation: Operation,
+        options: RequestOptions,
+        mut timeout: Duration,
+        expires_at: Option<Millis>,
+        first: Start,
+    ) -> Ended {
+        let (deadline, is_plain) = (
+            self.ticks.now() + timeout,
+            matches!(first, Start::Remote { is_plain: true }),
+        );
+        if let Start::AtAll = first {
+            let (read, all) = (operation.clone(), Level::All.into());
+            let ended = self.send_aside(read, all, timeout / 3).await;
+            if matches!(ended.outcome.status, Status::Ok | Status::NotFound) {
+                return ended;
+            }
+            timeout = deadline.since(self.ticks.now());
+        }
+        let is_named = operation.action.is_write() && !operation.op_id.is_zero();
+        let write = is_named.then(|| Box::new(operation.clone()));
+        let ended = self
+            .carry_out(operation, options, timeout, expires_at, first)
+            .await;
+        match write.filter(|_| {
+            ended
+                .refused_with
+                .as_ref()
+                .is_some_and(|it| is_limit(it.status))
+        }) {
+            Some(write) => {
+                let left = deadline.since(self.ticks.now());
+                crate::boxed(self.settle_refusal(
+                    *write,
+                    is_plain,
+                    options.consistency,
+                    left,
+                    ended,
+                ))
+                .await
+            }
+            None => ended,
+        }
+    }
+
+    /// Sends a request on behalf of another operation.
+    pub(super) fn send_aside(
+        self: &Arc<Self>,
+        mut operation: Operation,
+        consistency: Consistency,
+        timeout: Duration,
+    ) -> crate::Boxed<'_, Ended> {
+        let options = RequestOptions::at(consistency);
+        operation.level = options.wire_level(&operation.action);
+        crate::boxed(self.carry_out(operation, options, timeout, None, Start::Singly))
     }
 
     async fn carry_out(
@@ -149,6 +212,7 @@ impl Core {
         if operation.epoch == Epoch(0) {
             operation.epoch = topology.epoch;
         }
+        let is_first = operation.op_id.is_zero() && tried.is_none();
         let seed = self.seed.fetch_add(1, Ordering::Relaxed);
         let crossing = self.crossing(&operation, options.consistency, &topology);
         let attempts =
@@ -164,10 +228,10 @@ impl Core {
             attempts.resume(op_id);
         }
         let (mut flights, mut has_tried) = (Flights::default(), false);
-        let (mut has_sent, mut is_parked) = (false, false);
+        let (mut queued, mut is_parked) = (0, false);
         loop {
             // Requests that waited out an outage queue again, so they cause no overload.
-            if is_parked && !has_sent && self.is_connected_to_any(attempts.nodes()) {
+            if is_parked && queued == 0 && self.is_connected_to_any(attempts.nodes()) {
                 drop(permit);
                 is_parked = false;
                 (slot, permit) = match Box::pin(self.wait_for_capacity(admission, deadline)).await {
@@ -184,10 +248,14 @@ impl Core {
             let deadline = attempts.deadline();
             match step {
                 Step::Done(mut outcome) => {
+                    let is_unsent =
+                        is_first && outcome.status == Status::Timeout && flights.withdraw(queued);
                     if let Some(slot) = slot {
                         slot.end(outcome.status, timeout, &mut flights);
                     }
-                    if outcome.status == Status::Connect && !has_tried && now >= deadline {
+                    if is_unsent
+                        || outcome.status == Status::Connect && !has_tried && now >= deadline
+                    {
                         outcome = unsent(timeout);
                     } else if outcome.status == Status::Connect {
                         // All members that the client knows may have left.
@@ -226,11 +294,14 @@ impl Core {
                     let is_hedge = !flights.sent.is_empty();
                     // A hedge that is only connecting does not free the slot.
                     let only_dials = || is_hedge && self.pool.live(node).is_none();
-                    slot.take_if(|it| has_sent && !it.covers(&attempts, is_hedge) && !only_dials());
+                    slot.take_if(|it| {
+                        queued > 0 && !it.covers(&attempts, is_hedge) && !only_dials()
+                    });
                     has_tried = true;
+                    let before = flights.sent.len();
                     self.send(&mut attempts, &options, &mut flights, node, attempt);
-                    has_sent |= !flights.sent.is_empty();
-                    if !has_sent && !self.is_connected_to_any(attempts.nodes()) {
+                    queued += flights.sent.len() - before;
+                    if queued == 0 && !self.is_connected_to_any(attempts.nodes()) {
                         is_parked |= slot.take().map(gates::Slot::give_back).is_some();
                     }
                 }

@@ -273,6 +273,11 @@ impl PendingReply {
     pub(crate) fn is_unsent(&self) -> bool {
         matches!(&self.source, Source::Quic(lane) if lane.is_unsent(self.id))
     }
+
+    /// Gives the request up. Returns whether it is certain that no byte of it is ever sent.
+    pub(crate) fn withdraw(&self) -> bool {
+        matches!(&self.source, Source::Quic(lane) if lane.abandon(self.id))
+    }
 }
 
 impl Future for PendingReply {
@@ -288,7 +293,7 @@ impl Drop for PendingReply {
     fn drop(&mut self) {
         if !self.receiver.is_terminated() {
             match &self.source {
-                Source::Quic(lane) => lane.abandon(self.id),
+                Source::Quic(lane) => _ = lane.abandon(self.id),
                 Source::Direct(link) => link.abandon(self.id),
             }
         }

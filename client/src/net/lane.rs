@@ -154,14 +154,17 @@ impl Lane {
         (state.pending.get(&id)).is_some_and(|it| it.positions.start >= state.position)
     }
 
-    /// Notes that nobody waits for a reply any more.
-    pub(super) fn abandon(&self, id: u64) {
+    /// Notes that nobody waits for a reply any more. Returns whether the request is dropped
+    /// unsent.
+    pub(super) fn abandon(&self, id: u64) -> bool {
         let mut state = self.state();
         if let Some(Pending { positions, .. }) = state.pending.remove(&id)
             && positions.start >= state.position
         {
             state.abandoned.insert(positions.start, positions.end);
+            return true;
         }
+        false
     }
 
     /// Fails all requests that still wait for a reply.

@@ -5,7 +5,7 @@ use std::time::Duration;
 use dunlin_protocol::{Action, Key, KeyspaceId, OpId, Status, Topology};
 use tokio::time::Instant;
 
-use super::{Draft, WriteId};
+use super::Draft;
 use crate::attempts::{Attempts, expire_at};
 use crate::core::{Ended, FirstAttempt, Start};
 use crate::error::Error;
@@ -147,7 +147,8 @@ impl Call<'_> {
             // this is not left to the nodes.
             match topology.keyspace(keyspace).map_or(0, |k| k.ttl_millis) {
                 0 => {}
-                ttl => mutation.expire_new(ttl),
+                ttl if self.op_id.is_zero() => mutation.expire_new(ttl),
+                ttl => mutation.expire_by_default(ttl, core.names().version()),
             }
         }
         if let Some(time) = draft.expires_at {
@@ -168,8 +169,9 @@ impl Call<'_> {
             (Some(first), _) => Start::After(first),
             (_, Some(version)) => Start::Removing(version),
             _ if draft.write_id.is_some() => Start::Remote {
-                is_plain: WriteId::stays_plain(self.action),
+                is_plain: draft.is_plain,
             },
+            _ if draft.has_evicted((keyspace, self.key), self.action, options) => Start::AtAll,
             _ if draft.may_batch => Start::InBatch,
             _ => Start::Singly,
         };

@@ -76,6 +76,8 @@ struct Draft {
     receipt: Option<Slot>,
     refusal: Option<Refusal>,
     write_id: Option<Box<WriteId>>,
+    /// Whether the write id has become the stamp of a plain write.
+    is_plain: bool,
     /// The highest version that a delete removes.
     seen_version: Option<Stamp>,
     /// Whether a failed condition returns the current value.
@@ -107,6 +109,7 @@ impl Draft {
             receipt: None,
             refusal: None,
             write_id: None,
+            is_plain: false,
             seen_version: None,
             wants_current: false,
             first: None,

@@ -10,7 +10,7 @@ use dunlin_protocol::{Consistency, RegionalReceipt};
 use tokio::io::AsyncRead;
 
 use super::receipt::Detail;
-use super::{Refusal, Settled, Write, Written};
+use super::{Refusal, Settled, Write, WriteId, Written};
 use crate::chunks::{Length, Source};
 use crate::client::Client;
 use crate::error::Error;
@@ -154,10 +154,21 @@ impl<'a> PutStream<'a> {
     }
 
     /// Sets the id of the write, as [`Write::op_id`] does. It expires two minutes after it was
-    /// generated, so the upload must be over by then.
+    /// generated, so the upload must be over by then. Unless the upload is resumed, this also sets
+    /// [its id](Self::upload_id).
     pub fn op_id(mut self, op_id: OpId) -> Self {
         self.write = self.write.op_id(op_id);
+        if !self.is_resumed {
+            self.upload = self.write.upload_id();
+        }
         self
+    }
+
+    /// Like [`op_id`](Self::op_id), with the id of a remote client.
+    #[doc(hidden)]
+    pub fn write_id(mut self, id: WriteId) -> Self {
+        self.write = id.attach(self.write);
+        self.op_id(id.op_id())
     }
 
     /// Tells `refusal` if this call is refused, as [`Write::report_refusal`] does.

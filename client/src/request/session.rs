@@ -22,6 +22,20 @@ impl Client {
 }
 
 impl Draft {
+    /// Returns whether a read at `session` has to ask all replicas. A quorum may lack a version
+    /// that the session has read, and no longer knows.
+    pub(super) fn has_evicted(
+        &self,
+        key: (KeyspaceId, &Key),
+        action: &Action,
+        options: RequestOptions,
+    ) -> bool {
+        options.consistency == Consistency::Session
+            && matches!(action, Action::Read { .. })
+            && (self.client.cluster_time())
+                .is_some_and(|now| self.client.history().has_evicted(key, now))
+    }
+
     /// Lets the session remember the version of a write, or of a read at its own level. An outcome
     /// query counts as the write that it finds.
     pub(super) fn remember(&self, key: (KeyspaceId, &Key), action: &Action, outcome: &Outcome) {

@@ -4,12 +4,13 @@ use std::future::IntoFuture;
 
 use dunlin_protocol::Consistency;
 use dunlin_protocol::{
-    Action, Attributes, Condition, Counts, Key, KeyspaceId, Level, Mutation, OpId, Stamp, Status,
-    Times, Topology, UploadId, WHOLE_LEN,
+    Action, Attributes, Condition, Content, Counts, Key, KeyspaceId, Level, Mutation, OpId, Stamp,
+    Status, Times, Topology, UploadId, Version, WHOLE_LEN,
 };
 
-use super::{ResponseFuture, Write, Written};
-use crate::chunks::{Length, Payload, Source, Upload, put_of};
+use super::{Draft, ResponseFuture, Write, Written};
+use crate::chunks::{Cut, Length, Payload, Source, Upload, put_of};
+use crate::core::is_limit;
 use crate::error::{Error, InDoubt, MAX_VALUE};
 
 impl Write {
@@ -41,6 +42,16 @@ impl Write {
             return Err(Error::refused(Status::InvalidArgument, message));
         }
         Ok(())
+    }
+
+    /// Returns the id for a new upload. All copies of a write with an id share their chunks, and so
+    /// make the same record.
+    pub(super) fn upload_id(&self) -> UploadId {
+        if self.op_id.is_zero() {
+            self.draft.client.core.new_upload_id()
+        } else {
+            UploadId(self.op_id.to_bits())
+        }
     }
 
     /// Fails if the conditions do not hold now, so that no large value is sent in vain. The write
@@ -139,21 +150,31 @@ impl Write {
         };
         let put = put_of(bytes::Bytes::new());
         let options = self.draft.options(keyspace, &key, &put);
+        // A serial write needs its chunks at a quorum anyway.
+        let may_be_weak =
+            self.conditions.is_empty() && core.names().version() >= Version::PLAIN_WRITES;
         let consistency = match options.consistency {
-            Consistency::Level(level) if level == Level::Serial || !is_quorum(&level) => {
+            Consistency::Level(level)
+                if level == Level::Serial || !(may_be_weak || is_quorum(&level)) =>
+            {
                 Level::Quorum.into()
             }
+            // A default also applies in a region without replicas.
+            Consistency::LocalOne if may_be_weak && options.is_default => Level::One.into(),
+            Consistency::LocalOne if may_be_weak => Consistency::LocalOne,
             // `session` writes to the cheapest quorum that this region may use.
             Consistency::LocalOne => Consistency::Session,
             Consistency::LocalQuorum if options.is_default => Consistency::Session,
             other => other,
         };
+        let mut cut = Cut::default();
         let upload = Upload {
             core,
             keyspace,
             partition,
             id: id_for(&key, id),
             is_resumed,
+            is_dry: false,
             is_background: self.draft.client.is_background,
             max_len: match limit(&topology) {
                 0 => u64::MAX,
@@ -167,9 +188,35 @@ impl Write {
                 let bytes = len.saturating_add(key.as_bytes().len() as u64);
                 Box::pin(self.draft.client.check_quota(keyspace, bytes)).await?;
             }
-            upload.send(source, len).await
+            upload.send(source, len, &mut cut).await
         };
-        let cut = match sent.await {
+        let mut sent = sent.await;
+        if let Err(error) = &sent
+            && !self.op_id.is_zero()
+            && is_limit(error.status())
+        {
+            match Box::pin(self.was_applied(&key, upload.id, consistency)).await {
+                Some(false) => {
+                    self.draft
+                        .refusal
+                        .iter()
+                        .for_each(|it| it.set(Some(error.clone())));
+                    return Err(error.clone());
+                }
+                // The write itself returns its result, and shows whether the id was reused.
+                Some(true) => {
+                    let (is_dry, max_len) = (true, u64::MAX);
+                    let dry = Upload {
+                        is_dry,
+                        max_len,
+                        ..upload
+                    };
+                    sent = Box::pin(dry.send(source, len, &mut cut)).await;
+                }
+                None => {}
+            }
+        }
+        let cut = match sent {
             Ok(cut) => cut,
             // The caller may have sent a write with this id before, but not one that is too large
             // for all keyspaces.
@@ -213,6 +260,33 @@ impl Write {
                 facts
             }
         })
+    }
+
+    /// Returns whether an earlier call with the id of this refused upload was applied. If it was
+    /// not, it never will be. Returns `None` if the cluster cannot tell.
+    async fn was_applied(&self, key: &Key, upload: UploadId, level: Consistency) -> Option<bool> {
+        let mut draft = Draft::new(&self.draft.client, key);
+        draft.timeout = self.draft.timeout;
+        let client = &self.draft.client;
+        let is_serial_off = client.topology().is_serial_off(client.keyspace_id()?);
+        if self.draft.write_id.is_none() && !is_serial_off {
+            return match draft
+                .send(Action::Outcome, self.op_id)
+                .await
+                .ok()?
+                .outcome
+                .status
+            {
+                Status::Ok => Some(true),
+                Status::NotApplied => Some(false),
+                _ => None,
+            };
+        }
+        // The write may be plain, and an outcome query would make its key serial.
+        draft.consistency = Some(level);
+        let found = draft.send(Action::Read { value: true }, OpId::ZERO).await;
+        let content = found.ok()?.outcome.content;
+        matches!(content, Some(Content::Chunked(it, _)) if it.upload() == upload).then_some(true)
     }
 
     /// Returns the error of an upload whose name has no keyspace. An earlier call with its id may
@@ -319,7 +393,7 @@ impl IntoFuture for Write {
                 // The cluster's own records cannot be chunked.
                 && self.draft.client.keyspace_id() != Some(KeyspaceId::SYSTEM)
             {
-                let (id, value) = (core.new_upload_id(), std::mem::take(value));
+                let (value, id) = (std::mem::take(value), self.upload_id());
                 let (len, is_named) = (value.len() as u64, self.draft.client.pin.is_none());
                 let mut source = Source::Memory(value.clone());
                 let taken =

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use dunlin_protocol::{Action, Canary, Millis, Mutation, OpId, Stamp, Status, Times};
+use dunlin_protocol::{Action, Canary, Millis, Mutation, OpId, Stamp, Status, Times, Version};
 use tokio::time::Instant;
 
 use super::{Draft, Write};
@@ -103,9 +103,17 @@ impl WriteId {
         write.op_id(self.op_id)
     }
 
-    /// Whether every attempt stores the same record. Each upload has its own chunks.
-    pub(super) fn stays_plain(action: &Action) -> bool {
-        matches!(action, Action::Write { conditions, mutation: Mutation::Put { .. } | Mutation::Delete } if conditions.is_empty())
+    /// Whether every attempt stores the same record. Before version 5, a node may give each
+    /// attempt its own chunks.
+    pub(super) fn stays_plain(action: &Action, version: Version) -> bool {
+        let is_chunked = matches!(
+            action,
+            Action::Write {
+                mutation: Mutation::PutChunked { .. },
+                ..
+            }
+        );
+        !action.is_conditional() && (!is_chunked || version >= Version::PLAIN_WRITES)
     }
 
     /// Returns the default TTL of all attempts, unless this node has yet to learn of a rename.
@@ -127,7 +135,8 @@ impl WriteId {
         {
             mutation.expire_new(ttl);
         }
-        if !Self::stays_plain(action) {
+        draft.is_plain = Self::stays_plain(action, draft.client.cluster_version());
+        if !draft.is_plain {
             return Ok(self.op_id);
         }
         self.check_time(&draft.client)?;
@@ -136,7 +145,7 @@ impl WriteId {
         }
         // No stamp names two records, even if the id is reused. A proxy may reorder headers.
         if let Action::Write {
-            mutation: Mutation::Put { attributes, .. },
+            mutation: Mutation::Put { attributes, .. } | Mutation::PutChunked { attributes, .. },
             ..
         } = action
         {
@@ -145,7 +154,10 @@ impl WriteId {
         let write = rmp_serde::to_vec(&(self.op_id, &*action, draft.expires_at));
         let hash = blake3::hash(&write.expect("memory takes it"));
         let origin = hash.as_bytes().first_chunk().expect("it has 32 bytes");
-        Ok(stamp(self.op_id.hlc(), u64::from_le_bytes(*origin)))
+        let id = stamp(self.op_id.hlc(), u64::from_le_bytes(*origin));
+        // Proposers take a UUID for the id of a write that never was plain.
+        let is_mistaken = id.is_uuid() && draft.client.cluster_version() >= Version::PLAIN_WRITES;
+        Ok(Stamp::from_bits(id.to_bits() | u128::from(is_mistaken) << 62))
     }
 
     /// Coordinators check the time of a plain write only on its first attempt.

@@ -1,5 +1,7 @@
 //! The request for one page of a scan.
 
+use std::sync::Arc;
+
 use dunlin_protocol::message::{ClientRequest, ReplyBody, ScanPage, ScanRequest};
 use dunlin_protocol::{Action, Canary, Consistency, Epoch, Level, Status};
 use tokio::time::Instant;
@@ -8,6 +10,7 @@ use super::{Kind, Pages, Purpose, time_until};
 use crate::Boxed;
 use crate::core::Core;
 use crate::error::Error;
+use crate::session::history::History;
 
 impl Pages {
     pub(super) async fn fetch(&mut self, deadline: Instant) -> Result<ScanPage, Error> {
@@ -27,13 +30,13 @@ impl Pages {
     async fn fetch_by_name(&mut self, deadline: Instant) -> Result<ScanPage, Error> {
         // A scan stays with its keyspace under any name, unless its client is pinned.
         if self.known && self.client.pin.is_none() {
-            return self.fetch_once(deadline, false).await;
+            return self.fetch_in_session(deadline, false).await;
         }
         let client = self.client.clone();
         loop {
             let binding = client.bind(time_until(deadline)).await?;
             self.request.keyspace = binding.keyspace;
-            let page = self.fetch_once(deadline, true).await;
+            let page = self.fetch_in_session(deadline, true).await;
             if page.is_ok() {
                 self.known = true;
                 binding.fix();
@@ -42,6 +45,51 @@ impl Pages {
             }
             return page;
         }
+    }
+
+    /// Fetches a page. At `session`, that must not go back before a write which the session has
+    /// read, and which may not have reached a quorum yet (docs/protocol.md 2.10).
+    async fn fetch_in_session(
+        &mut self,
+        end: Instant,
+        needs_name: bool,
+    ) -> Result<ScanPage, Error> {
+        let (keyspace, read) = (self.request.keyspace, Action::Read { value: true });
+        let options = self
+            .client
+            .request_options(self.consistency, keyspace, &read);
+        if self.purpose != Purpose::Read || options.consistency != Consistency::Session {
+            return self.fetch_once(end, needs_name, None).await;
+        }
+        let now = self.client.cluster_time();
+        if !self.known {
+            self.in_flight = now.and_then(|it| self.client.history().in_flight(it).map(Arc::new));
+        }
+        let mut page = None;
+        if self.in_flight.is_some() {
+            let (until, all) = (end - time_until(end) / 3 * 2, Some(Level::All.into()));
+            page = self.fetch_once(until, needs_name, all).await.ok();
+        }
+        let page = match page {
+            Some(page) => page,
+            None => {
+                let page = self.fetch_once(end, needs_name, None).await?;
+                let is_old = |seen: &History| {
+                    (page.entries.iter()).any(|it| seen.is_past((keyspace, &it.key), it.version))
+                };
+                if self.in_flight.as_deref().is_some_and(is_old) {
+                    let why = "the session has read a version that no quorum has so far";
+                    return Err(Error::refused(Status::Unavailable, why));
+                }
+                page
+            }
+        };
+        let now = self.client.present_in(keyspace);
+        let mut history = self.client.history();
+        for entry in &page.entries {
+            history.note_read((keyspace, &entry.key), entry.version.unless_future(now));
+        }
+        Ok(page)
     }
 
     fn has_lost_name(&self) -> bool {
@@ -80,12 +128,13 @@ impl Pages {
         &mut self,
         deadline: Instant,
         needs_name: bool,
+        instead: Option<Consistency>,
     ) -> Boxed<'_, Result<ScanPage, Error>> {
         Box::pin(async move {
             let core = &self.client.core;
             let (keyspace, read) = (self.request.keyspace, Action::Read { value: true });
             let named = match self.purpose {
-                Purpose::Read => self.consistency,
+                Purpose::Read => instead.or(self.consistency),
                 Purpose::Write => Some(
                     self.client
                         .levels_before_write(keyspace, self.consistency)
@@ -154,14 +203,6 @@ impl Pages {
                 Ok(other) => Err(Error::of_reply(other, "the answer is not a page")),
                 Err(error) => Err(error),
             };
-            if let (Ok(page), Consistency::Session) = (&page, consistency) {
-                let now = self.client.present_in(self.request.keyspace);
-                let mut history = self.client.history();
-                for entry in &page.entries {
-                    let version = entry.version.unless_future(now);
-                    history.note_read((self.request.keyspace, &entry.key), version);
-                }
-            }
             if let Some(observer) = observer {
                 observer.page_ended(number, page.as_ref().map(|page| page.entries.len()));
             }

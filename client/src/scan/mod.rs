@@ -6,6 +6,7 @@ mod fetching;
 
 use std::future::{Future, poll_fn};
 use std::pin::Pin;
+use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
@@ -20,6 +21,7 @@ use crate::client::Client;
 use crate::client::background::bytes_of;
 use crate::error::Error;
 use crate::scan::count::Count;
+use crate::session::history::History;
 use crate::time::ticks::end_of;
 use crate::value::IntoBytes;
 use crate::value::found::Entry;
@@ -83,6 +85,8 @@ pub struct Pages {
     /// `None` for the keyspace's default.
     consistency: Option<Consistency>,
     purpose: Purpose,
+    /// The versions that the session had read before the first page, and that a quorum may lack.
+    in_flight: Option<Arc<History>>,
     /// Number of entries that may still come.
     left: u64,
     timeout: Duration,
@@ -156,6 +160,7 @@ impl Scan {
             turn: None,
             consistency: None,
             purpose: Purpose::Read,
+            in_flight: None,
             left: u64::MAX,
             timeout,
             has_own_timeout: false,

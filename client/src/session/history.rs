@@ -92,6 +92,27 @@ impl History {
         options.acknowledged_by = options.acknowledged_by.max(self.forgotten);
     }
 
+    /// Returns whether the session may have evicted this key while the write that it read can still
+    /// be in flight.
+    pub(crate) fn has_evicted(&self, (keyspace, key): (KeyspaceId, &Key), now: Millis) -> bool {
+        may_be_in_flight(self.forgotten, now) && !self.keys.contains_key(&hash(keyspace, key))
+    }
+
+    /// Returns the part of the session whose writes may not have reached a quorum yet, if any.
+    pub(crate) fn in_flight(&self, now: Millis) -> Option<Self> {
+        let keys = self.keys.iter().filter(|it| may_be_in_flight(it.1.0, now));
+        let keys = BTreeMap::from_iter(keys.map(|(hash, known)| (*hash, *known)));
+        (!keys.is_empty() || may_be_in_flight(self.forgotten, now)).then(|| Self {
+            keys,
+            ..Self::default()
+        })
+    }
+
+    /// Returns whether the session has seen a later version of a key.
+    pub(crate) fn is_past(&self, (keyspace, key): (KeyspaceId, &Key), version: Stamp) -> bool {
+        (self.keys.get(&hash(keyspace, key))).is_some_and(|it| it.1 > version)
+    }
+
     /// Forgets all keys but those that were acknowledged last. Replicas know soonest that they have
     /// the others.
     fn keep(&mut self, most: usize) {
@@ -158,6 +179,11 @@ impl History {
             is_untracked: false,
         })
     }
+}
+
+/// Returns whether a write that is acknowledged by this time, if it ever is, may be in flight.
+fn may_be_in_flight(by: Millis, now: Millis) -> bool {
+    now + Times::default().max_clock_skew < by
 }
 
 /// Returns the stamp that a write must exceed to follow a version. A successor may lie far in the

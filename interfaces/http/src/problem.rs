@@ -161,6 +161,11 @@ impl Problem {
     pub(crate) fn of_write(error: Error, refusal: &Refusal, id: Option<Id>) -> Self {
         match (refusal.error(), id) {
             (None, _) => error.into(),
+            // The client has ruled out all attempts with the id.
+            (Some(_), _) if !error.is_indefinite() => Self {
+                settled: Some(true),
+                ..error.into()
+            },
             (Some(refusal), Some(Id::Write(_))) => refusal.into(),
             (Some(refusal), _) => {
                 let problem = Self::from(error);

@@ -14,6 +14,7 @@ mod local;
 mod locks;
 mod machines;
 mod merging;
+mod minority;
 mod operators;
 mod overlap;
 mod overload;

@@ -31,8 +31,7 @@ fn a_full_keyspace_takes_overwrites_and_names_the_cause_of_a_refusal_at_once() {
         let (refusal, began) = (Refusal::default(), net.elapsed());
         let put = client.put("new", "1").op_id(client.draw_op_id());
         let refused = put.report_refusal(&refusal).await;
-        // The caller may have used the id before.
-        assert!(refused.is_err_and(|it| it.is_indefinite()));
+        assert!(refused.is_err_and(|it| it.status() == Status::KeyspaceFull));
         assert_eq!(refusal.status(), Some(Status::KeyspaceFull));
         assert!(net.elapsed() - began < SECOND / 10);
         Ok(())

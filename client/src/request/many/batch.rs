@@ -6,7 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use dunlin_protocol::message::{BatchAction, BatchResult};
 use dunlin_protocol::{
-    Consistency, Content, Key, KeyspaceId, Level, Mutation, OpId, Outcome, Stamp, Status, Version,
+    Consistency, Content, Key, KeyspaceId, Level, Mutation, Outcome, Stamp, Status, Version,
 };
 use tokio::time::Instant;
 
@@ -50,7 +50,7 @@ impl Started {
 /// What a batch has made of an operation.
 enum Attempted {
     Read(Option<Found>),
-    Written(OpId),
+    Written(Written),
     Failed(Box<Error>),
     /// It continues as a single operation, which has so much time left.
     Open(Option<Box<FirstAttempt>>, Duration),
@@ -140,12 +140,7 @@ impl Client {
 
         let start = |(mut write, attempt): (Write, _)| {
             Started::Settled(match attempt {
-                Some(Attempted::Written(op_id)) => Batched::Done(Ok(Written {
-                    version: op_id,
-                    op_id,
-                    number: None,
-                    is_superseded: false,
-                })),
+                Some(Attempted::Written(written)) => Batched::Done(Ok(written)),
                 Some(Attempted::Failed(error)) => Batched::Done(Err(*error)),
                 // A write in doubt cannot wait for its caller: its id ages, and it needs an answer.
                 Some(Attempted::Open(Some(ref first), _)) if first.tried.is_some() => {
@@ -295,6 +290,9 @@ impl Draft {
         {
             return None;
         }
+        if (items.iter()).any(|it| self.has_evicted((keyspace, &it.key), &action, options)) {
+            return None;
+        }
         let seen = self.client.core.seen();
         let (history, mut floor) = (self.client.history_for_write(), Stamp::ZERO);
         for item in items {
@@ -337,10 +335,10 @@ impl Draft {
             for (item, ItemAttempt { result, op_id, .. }) in items.iter().zip(results) {
                 let key = (keyspace, &item.key);
                 match (result, now) {
-                    (BatchResult::Written, Some(now)) => {
+                    (BatchResult::Written | BatchResult::Superseded, Some(now)) => {
                         history.note(key, *op_id, now.max(op_id.wall()))
                     }
-                    (BatchResult::Written, None) => history.note_read(key, *op_id),
+                    (BatchResult::Written | BatchResult::Superseded, None) => history.note_read(key, *op_id),
                     (BatchResult::Read { version, .. }, _) if is_session && !version.is_zero() => {
                         history.note_read(key, version.unless_future(present))
                     }
@@ -400,7 +398,12 @@ impl Draft {
                 version,
                 expires_at,
             })),
-            _ if outcome.status == Status::Ok => Attempted::Written(op_id),
+            _ if outcome.status == Status::Ok => Attempted::Written(Written {
+                version: op_id,
+                op_id,
+                number: None,
+                is_superseded: outcome.is_superseded(),
+            }),
             _ if outcome.status == Status::NotFound => Attempted::Read(None),
             outcome => {
                 let answer = Answer {

@@ -143,10 +143,12 @@ impl TransactionItem {
             return Err(Error::refused(Status::InvalidArgument, why));
         }
         let mut mutation = self.mutation.clone();
-        let ttl = Some(default_ttl).filter(|it| *it > 0 && self.draft.has_default_ttl);
-        let ttl = self.draft.expires_at.map(|it| ttl_until(it, id)).or(ttl);
-        if let Some((mutation, ttl)) = mutation.as_mut().zip(ttl) {
-            mutation.expire_new(ttl);
+        match (&mut mutation, self.draft.expires_at) {
+            (Some(it), Some(time)) => it.expire_new(ttl_until(time, id)),
+            (Some(it), None) if self.draft.has_default_ttl => {
+                it.expire_by_default(default_ttl, client.cluster_version());
+            }
+            _ => {}
         }
         let key = dunlin_protocol::Key::new(self.draft.key.clone())?;
         Ok(Item {

@@ -24,6 +24,7 @@ use super::openapi::{
 use super::value;
 use super::write::{Plan, superseded};
 use super::{App, TIMEOUT, json_response};
+use crate::id::Id;
 use crate::problem::{Problem, etag};
 use crate::receipt;
 use crate::request::{
@@ -285,13 +286,15 @@ async fn take_value(
     }
     let _reserved = bounded().reserve_for_transfer(STREAM_BYTES).await?;
     let put = client.put_stream(&plan.key, Cursor::new(start).chain(source));
-    let mut put = put.consistency(plan.level).timeout(plan.timeout);
+    let mut put = put.consistency(plan.upload_level()).timeout(plan.timeout);
     if let Some(len) = len {
         put = put.len(len);
     }
-    if let Some(id) = plan.id {
-        put = put.op_id(id.op_id());
-    }
+    let put = match plan.id {
+        Some(Id::Key(id)) => put.op_id(id),
+        Some(Id::Write(id)) => put.write_id(id),
+        None => put,
+    };
     let refusal = Refusal::default();
     let uploaded = put.report_refusal(&refusal).upload().await;
     uploaded.map_err(|error| failure.or(Problem::of_write(error.reason, &refusal, plan.id)))

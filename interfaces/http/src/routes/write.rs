@@ -64,6 +64,12 @@ impl Plan {
         Ok(plan)
     }
 
+    /// Returns the level at which a large value is uploaded, before the conditions are added.
+    pub(super) fn upload_level(&self) -> Option<Consistency> {
+        let serial = self.conditions.first().map(|_| Level::Serial.into());
+        serial.or(self.level)
+    }
+
     /// Fails if the conditions do not hold now, so that no large value is sent in vain. The write
     /// itself checks them again.
     pub(super) async fn look_first(&self, client: &Client) -> Result<(), Problem> {

@@ -17,6 +17,7 @@ mod metrics;
 mod nginx;
 mod ranges;
 mod renames;
+mod repeats;
 mod retries;
 mod revocation;
 mod sessions;

@@ -17,7 +17,7 @@ use crate::client::{Setup, connect_http2, serve, settings};
 const KEY: &str = "/v1/kv/default/a";
 
 /// Returns a UUID of version 7 that was made this long ago.
-fn uuid(client: &Client, age: Duration, number: u64) -> String {
+pub(crate) fn uuid(client: &Client, age: Duration, number: u64) -> String {
     let Millis(time) = client.cluster_time().expect("it is known").minus(age);
     format!(
         "{:08x}-{:04x}-7000-8000-{number:012x}",
@@ -113,11 +113,6 @@ async fn a_refusal_of_a_write_with_an_id_is_named() {
         let words = "this attempt ended with INVALID_LEVEL, but an earlier one";
         assert!(problem["detail"].to_string().contains(words), "{problem}");
     }
-    let limit = br#"{"max_value_bytes": 1000}"#;
-    http.send("PATCH", "/v1/keyspaces/default", &[json], limit)
-        .expect(204);
-    let upload = http.send("PUT", KEY, &headers, &vec![0; 300 << 10]);
-    assert_eq!(upload.expect(504).json()["refused_with"], "VALUE_TOO_LARGE");
 }
 
 /// The method and the end of the path, one header, and the body.

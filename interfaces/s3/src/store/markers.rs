@@ -4,7 +4,7 @@ use std::convert::Infallible;
 use std::time::Duration;
 
 use bytes::Bytes;
-use dunlin_client::{Level, Write};
+use dunlin_client::{Level, OpId, Refusal, Write};
 use dunlin_protocol::Version;
 use tokio::time::{Instant, sleep};
 
@@ -60,6 +60,8 @@ impl Upload {
     ///
     /// A completion writes a claim and then reads the record. An abort writes the record and then
     /// looks for claims. All of that uses quorums, so at least one of them notices the other.
+    ///
+    /// The write has the id of the oldest claim, so a retry cannot replace a later object.
     pub(super) async fn publish_plainly(&self, write: Write) -> Result<()> {
         let (id, began) = (self.bucket.client.draw_op_id(), Instant::now());
         let claim = self
@@ -70,7 +72,8 @@ impl Upload {
                 self.mark(claim.clone(), LIFETIME).await?;
             }
             self.open_record().await?;
-            if self.claim_ages().await?.iter().any(|it| *it > CLAIM_IS_OLD) {
+            let claims = self.claims().await?;
+            if claims.iter().any(|it| it.1 > CLAIM_IS_OLD) {
                 // That write may have been applied, and the object replaced or deleted since.
                 let is_there = self.is_published(Level::Quorum).await?;
                 return is_there.then_some(()).ok_or_else(no_such_upload);
@@ -78,7 +81,20 @@ impl Upload {
             if began.elapsed() > CLAIM_USED_WITHIN {
                 return Err(Code::SlowDown.because("the completion has stalled: try again"));
             }
-            settle(write).await.map(drop)
+            let first = claims.iter().filter_map(|it| it.0).fold(id, OpId::min);
+            if first != id && self.is_published(Level::Quorum).await? {
+                return Ok(());
+            }
+            let refusal = Refusal::default();
+            match (
+                write.op_id(first).report_refusal(&refusal).await,
+                refusal.error(),
+            ) {
+                (Ok(_), _) => Ok(()),
+                // The object was replaced or deleted after the first attempt had begun.
+                (Err(error), _) if error.is_superseded() && first != id => Ok(()),
+                (Err(error), refusal) => Err(refusal.unwrap_or(error).into()),
+            }
         };
         let published = published.await;
         if (published.as_ref()).is_err_and(|it| it.code != Code::InternalError) {
@@ -90,16 +106,16 @@ impl Upload {
     /// Fails if a completion has not noticed the abort: see
     /// [`publish_plainly`](Self::publish_plainly).
     pub(super) async fn check_unclaimed(&self) -> Result<()> {
-        let (began, mut ages) = (Instant::now(), self.claim_ages().await?);
-        while ages.iter().any(|it| *it <= CLAIM_IS_OLD) {
+        let (began, mut claims) = (Instant::now(), self.claims().await?);
+        while claims.iter().any(|it| it.1 <= CLAIM_IS_OLD) {
             if began.elapsed() > 2 * RENEW_EVERY {
                 return Err(Code::OperationAborted.because("a completion is running: try again"));
             }
             sleep(RENEW_EVERY / 10).await;
-            ages = self.claim_ages().await?;
+            claims = self.claims().await?;
         }
         // A successful completion deletes its claim. Another may have reached a single replica.
-        let level = if ages.is_empty() {
+        let level = if claims.is_empty() {
             Level::Quorum
         } else {
             Level::All
@@ -110,19 +126,18 @@ impl Upload {
         Ok(())
     }
 
-    async fn claim_ages(&self) -> Result<Vec<Duration>> {
-        let (client, mut ages) = (&self.bucket.client, Vec::new());
-        let scan = client.scan().prefix(self.marker(CLAIM)).sorted();
+    /// Returns the id and the age of each claim.
+    async fn claims(&self) -> Result<Vec<(Option<OpId>, Duration)>> {
+        let (client, prefix, mut claims) = (&self.bucket.client, self.marker(CLAIM), Vec::new());
+        let scan = client.scan().prefix(prefix.clone()).sorted();
         let mut scan = scan.keys_only().consistency(Level::Quorum);
         while let Some(claim) = scan.next().await.transpose()? {
-            ages.push(
-                client
-                    .cluster_time()
-                    .unwrap_or_default()
-                    .since(claim.version.wall()),
-            );
+            let id = claim.key.as_bytes().strip_prefix(&*prefix);
+            let id = id.and_then(|it| str::from_utf8(it).ok()?.parse().ok());
+            let now = client.cluster_time().unwrap_or_default();
+            claims.push((id, now.since(claim.version.wall())));
         }
-        Ok(ages)
+        Ok(claims)
     }
 
     async fn is_published(&self, level: Level) -> Result<bool> {

@@ -186,6 +186,35 @@ fn uploads_are_hidden_expire_and_follow_a_rename() {
 }
 
 #[test]
+fn without_paxos_a_retried_completion_replaces_no_later_object() {
+    Cluster::new(3).steady().seeds(0..1).run(async |net| {
+        let (client, mut replaced) = (net.client().await?.in_keyspace("off"), 0);
+        let settings =
+            KeyspaceSettings::default().regions(RegionSettings::default().serial(Serial::Off));
+        client.create_keyspace_with("off", &settings).await?;
+        for millis in 0.. {
+            let key = millis.to_string();
+            let (upload, request) = prepare(&client, &key).await?;
+            let completing = timeout(Duration::from_millis(millis), upload.complete(&request));
+            if completing.await.is_ok() {
+                break;
+            }
+            net.sleep(Duration::from_millis(100)).await;
+            let is_replaced = client.get(&key).await?.is_some();
+            if is_replaced {
+                client.put(&key, "newer").await?;
+            }
+            upload.complete(&request).await?;
+            let expected = if is_replaced { "newer" } else { "onetwo" };
+            assert_eq!(client.get(&key).text().await?.as_deref(), Some(expected));
+            replaced += u32::from(is_replaced);
+        }
+        assert!(replaced > 0);
+        Ok(())
+    });
+}
+
+#[test]
 fn without_paxos_no_object_appears_after_an_abort() {
     Cluster::new(3).steady().seeds(0..1).run(async |net| {
         let client = net.client().await?.in_keyspace("off");

@@ -40,6 +40,8 @@ struct Running {
     keyspace: KeyspaceId,
     /// The client and its request, until it is answered.
     client: Option<(Requester, Operation)>,
+    /// Why it must not commit. It runs only to find the decision of an earlier attempt.
+    refusal: Option<Outcome>,
     recovers: Option<Claim>,
     /// Until when it may wait for a hold to end, unless it has begun.
     waits_until: Option<Tick>,
@@ -131,12 +133,12 @@ impl Coordinator {
         cx: &mut Context<'_>,
     ) {
         match self.admit_transaction(&operation, cx) {
-            Ok(machine) => {
+            Ok((machine, refusal)) => {
                 let mut running = Running::new(machine, operation.keyspace, cx.now.tick + timeout);
                 // The refusal must arrive before the client gives up.
                 running.waits_until =
                     (operation.action != Action::Outcome).then(|| cx.now.tick + timeout / 2);
-                running.client = Some((requester, operation));
+                (running.client, running.refusal) = (Some((requester, operation)), refusal);
                 self.drive_transaction(cx.dispatch.allocate(Owner::Transaction), running, cx);
             }
             Err(refusal) => self.deliver(requester, refusal, cx),
@@ -147,7 +149,7 @@ impl Coordinator {
         &mut self,
         operation: &Operation,
         cx: &mut Context<'_>,
-    ) -> Result<Transaction, Outcome> {
+    ) -> Result<(Transaction, Option<Outcome>), Outcome> {
         let reserved =
             || Outcome::because(Status::InvalidArgument, "this is reserved for transactions");
         let id = transaction::decided_by(operation.key.as_bytes());
@@ -168,21 +170,24 @@ impl Coordinator {
             ));
         }
         if operation.action == Action::Outcome {
-            return Ok(Transaction::query(id, &self.times));
+            return Ok((Transaction::query(id, &self.times), None));
         }
         let request = transaction::payload(&operation.action).ok_or_else(reserved)?;
         let mut items: Vec<Item> =
             transaction::from_action(&operation.action).ok_or_else(reserved)?;
         transaction::check(&items, request.len())?;
         let keyspace = keyspace_of(operation.keyspace, cx.placement.topology())?;
-        let mut single = operation.clone();
+        let (mut single, mut refusal) = (operation.clone(), None);
         for item in &mut items {
             let mutation = item.mutation.clone().unwrap_or(Mutation::Delete);
             single.action = Action::Write {
                 conditions: item.conditions.clone(),
                 mutation,
             };
-            self.check_item(keyspace, &mut single, cx)?;
+            match self.check_item(keyspace, &mut single, cx) {
+                Err(it) if it.is_too_large_now() => refusal = Some(it),
+                checked => checked?,
+            }
             if let (Some(own), Action::Write { mutation, .. }) =
                 (&mut item.mutation, &single.action)
             {
@@ -192,7 +197,7 @@ impl Coordinator {
         // It may have more keys than the quota allows at once, so only the first must fit.
         self.take_request(keyspace.id, cx)?;
         self.charge(keyspace.id, items.len() as u32 - 1, cx);
-        Ok(Transaction::run(id, &self.times, items, request))
+        Ok((Transaction::run(id, &self.times, items, request), refusal))
     }
 
     /// X7: completes or aborts the try that holds a claim, unless this node is at it already.
@@ -263,10 +268,11 @@ impl Coordinator {
                     cx,
                 ),
                 Effect::Permit(growth) => {
-                    let permitted = running
-                        .client
-                        .as_ref()
-                        .map_or(Ok(()), |it| self.check_commit(&it.1, growth, cx));
+                    let permitted = match (&running.refusal, &running.client) {
+                        (Some(refusal), _) => Err(refusal.clone()),
+                        (None, Some(client)) => self.check_commit(&client.1, growth, cx),
+                        (None, None) => Ok(()),
+                    };
                     running.machine.permit(permitted, cx.now.wall);
                 }
                 Effect::BackOff => {
@@ -387,6 +393,7 @@ impl Running {
             machine,
             keyspace,
             client: None,
+            refusal: None,
             recovers: None,
             waits_until: None,
             deadline,
