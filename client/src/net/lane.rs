@@ -6,12 +6,11 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use dunlin_protocol::frame::{Frame, FrameError, read_frame};
 use dunlin_protocol::message::ClientReply;
-use dunlin_protocol::{Outgoing, Status};
+use dunlin_protocol::{Backlog, Outgoing, Status};
 use quinn::{RecvStream, SendStream, VarInt};
 use tokio::sync::{Notify, oneshot};
 
@@ -20,11 +19,6 @@ use crate::task::boxed;
 
 /// Maximum size of one write to a stream.
 const WRITE_BYTES: usize = 32 << 10;
-/// QUIC's buffer gets what the link can send in this time, or in two round trips if that is more.
-const BUFFERED: Duration = Duration::from_millis(200);
-/// How often that buffer is checked while it is full, and otherwise after how many bytes.
-const CHECK_EVERY: Duration = Duration::from_millis(10);
-const CHECK_BYTES: u64 = 64 << 10;
 
 /// One stream, with the bytes to send and the requests that wait for a reply.
 #[derive(Debug)]
@@ -69,26 +63,6 @@ impl LaneState {
         }
         let gap = self.abandoned.keys().next().copied().unwrap_or(u64::MAX);
         self.take_until(gap.min(self.position + most as u64))
-    }
-}
-
-/// A lower bound of the bytes of a lane that wait in QUIC's buffer.
-#[derive(Default)]
-struct Backlog {
-    bytes: u64,
-    /// All bytes that the connection had sent at the last check.
-    sent: u64,
-}
-
-impl Backlog {
-    /// Returns how many more bytes the buffer should get before the next check.
-    fn room(&mut self, quic: &quinn::Connection) -> usize {
-        let quinn::ConnectionStats { udp_tx, path, .. } = quic.stats();
-        self.bytes = self.bytes.saturating_sub(udp_tx.bytes - self.sent);
-        self.sent = udp_tx.bytes;
-        let round_trips = (BUFFERED.as_micros() / path.rtt.as_micros().max(1)).max(2);
-        let limit = path.cwnd.saturating_mul(round_trips as u64);
-        limit.saturating_sub(self.bytes).min(CHECK_BYTES) as usize
     }
 }
 
@@ -182,24 +156,24 @@ impl Lane {
     /// Writes queued bytes until the stream ends. Requests that were queued meanwhile go out in one
     /// write.
     async fn write(&self, quic: &quinn::Connection, mut send: SendStream) {
-        let (mut backlog, mut room) = (Backlog::default(), 0);
+        let mut backlog = Backlog::default();
         loop {
-            if room == 0 {
-                room = backlog.room(quic);
-            }
+            let most = backlog.capacity(|| {
+                let quinn::ConnectionStats { udp_tx, path, .. } = quic.stats();
+                (udp_tx.bytes, path.cwnd, path.rtt)
+            });
             let chunk = {
                 let mut state = self.state();
                 if state.ended {
                     return;
                 }
-                (room > 0).then(|| state.take(room.min(WRITE_BYTES)))
+                (most > 0).then(|| state.take(most.min(WRITE_BYTES)))
             };
             let Some(chunk) = chunk else {
-                tokio::time::sleep(CHECK_EVERY).await;
+                tokio::time::sleep(Backlog::CHECK_EVERY).await;
                 continue;
             };
-            room -= chunk.len();
-            backlog.bytes += chunk.len() as u64;
+            backlog.add(chunk.len());
             if chunk.is_empty() {
                 self.changed.notified().await;
             } else if send.write_chunk(chunk).await.is_err() {
