@@ -73,7 +73,8 @@ fn an_upgrade_does_not_wait_for_a_dead_node_that_is_leaving() {
         assert!(client.finish_upgrade(time).await.is_err());
         net.restart(3);
         net.sleep(time).await;
-        assert_eq!(client.finish_upgrade(time).await?, 4);
+        let newest = dunlin_protocol::Version::NEWEST.0;
+        assert_eq!(client.finish_upgrade(time).await?, newest);
         assert!(client.refresh_topology().await?.member(NodeId(4)).is_some());
         Ok(())
     });
