@@ -18,6 +18,8 @@ from urllib.parse import urlsplit
 
 from dunlin.testing import Node
 
+_READS = ("GET", "HEAD")
+
 
 @dataclass
 class Request:
@@ -35,7 +37,8 @@ class Request:
 
     @property
     def is_write(self) -> bool:
-        return self.method not in ("GET", "HEAD")
+        """Python sends an empty batch to learn the keyspace's id. That is no write."""
+        return self.method not in _READS and not self.raw.endswith(b'{"items":[]}')
 
     def send_copy(self) -> int:
         """Delivers the request without the client's knowledge, and returns the status."""
@@ -64,8 +67,8 @@ class Proxy:
 
     @property
     def lost_writes(self) -> int:
-        """Number of writes without a reply from the node."""
-        return sum(it.status is None for it in self.writes)
+        """Number of writes and empty batches without a reply from the node."""
+        return sum(it.status is None and it.method not in _READS for it in self.requests)
 
     def close(self) -> None:
         _shut_down(*self._sockets)

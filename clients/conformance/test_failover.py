@@ -62,7 +62,9 @@ def test_a_lock_and_a_watch_survive_a_frozen_node(
     time.sleep(max(0, expiry - time.monotonic()))
     assert db("held", name="job") is True
     assert other("lock", name="job", lease=15_000, wait=0) is None
-    assert {it.status for it in proxy.writes if it.node is frozen} == {None}
+    # A renewal may begin with a `hello`.
+    renewals = [it for it in proxy.requests if it.is_write or "/hello/" in it.target]
+    assert {it.status for it in renewals if it.node is frozen} == {None}
     assert any("/watch/" in it.target and it.node is not frozen for it in proxy.requests)
 
 

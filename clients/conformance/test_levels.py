@@ -112,7 +112,7 @@ def test_the_floor_of_one_keyspace_moves_no_id_of_another(db: Driver, proxy: Pro
     db.refusal("get", key="k", keyspace="another")
     proxy.intercept = lambda _: None
     db("put", key="k", value="v", level="one", timeout=3000)
-    assert int(proxy.writes[0].target.partition("write_id=")[2].split(".")[0]) < ahead
+    assert int(proxy.writes[0].target.partition("write_id=")[2][:16]) < ahead
 
 
 @pytest.mark.parametrize("op", ["put", "delete", "batch", "upload"])
@@ -123,6 +123,8 @@ def test_a_superseded_write_is_reported_and_not_retried(
         if request.is_write:
             time.sleep(0.1)
             keyspace.put("k", "other", level="all")
+            # A node takes a more recent version for a concurrent write.
+            time.sleep(0.1)
 
     (path := tmp_path / "value").write_text("v")
     fields: dict[str, Any] = {

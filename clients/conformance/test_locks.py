@@ -74,4 +74,4 @@ def test_an_isolated_holder_gives_up_before_its_successor_starts(
     proxy.intercept = lambda _: b""
     assert lock(other, wait=30_000) > token
     assert db("held", name="job") is False
-    assert proxy.lost_writes >= 1
+    assert any(it.status is None for it in proxy.requests)

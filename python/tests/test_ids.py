@@ -112,15 +112,26 @@ def test_a_mock_need_not_serve_hello() -> None:
         assert db.put("a", "1") == db.put_file("a", iter([b"1"])) == "1"
 
 
-def test_a_superseded_key_is_replaced_unless_in_doubt(flaky: Client, network: Any) -> None:
-    problem = {"status": 504, "code": "TIMEOUT", "refused_with": "OP_EXPIRED"}
-    network.faults = [refuse := lambda _: httpx.Response(504, json=problem)]
-    flaky.put("a", "1")
-    first, second = (it.headers["idempotency-key"] for it in network.requests)
-    assert first < second
-    network.faults = [network.lose_answer, refuse]
-    with pytest.raises(dunlin.OutcomeUnknown):
-        flaky.put("a", "2")
+def test_a_superseded_key_is_replaced_unless_in_doubt(
+    cluster: Cluster, flaky: Client, network: Any, unserial: str
+) -> None:
+    def overtake(request: httpx.Request) -> httpx.Response:
+        time.sleep(0.1)
+        other.put("a", "other", level="all")
+        # A node takes a more recent version for a concurrent write.
+        time.sleep(0.1)
+        return network.real.handle_request(request)
+
+    db = flaky.with_options(keyspace=unserial)
+    with cluster.client(unserial, plain_writes=True) as other:
+        network.faults = [overtake]
+        db.put("a", "1")
+        first, second = (it.headers["idempotency-key"] for it in network.requests)
+        assert first < second and db.get("a") == b"1"
+        network.faults = [network.lose_request, overtake]
+        with pytest.raises(dunlin.OutcomeUnknown):
+            db.put("a", "2")
+        assert db.get("a") == b"other"
 
 
 def test_superseded_is_no_field(flaky: Client, network: Any, caplog: Any) -> None:

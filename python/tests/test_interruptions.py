@@ -85,7 +85,7 @@ def test_a_fork_waits_for_no_thread_of_its_parent(db: Client) -> None:
         has_begun.wait()
         try:
             in_a_fork(lambda: session.incr("n"))
-            with db._scope.link._drawing.get():
+            with db._scope.link.clock._guard.get():
                 in_a_fork(lambda: db.incr("n"))
         finally:
             may_end.set()
