@@ -75,6 +75,12 @@ impl WallClock {
         Millis((EPOCH.0 as i64 + passed + error + self.offset_millis + step) as u64)
     }
 
+    /// Returns the clock's error without faults, in milliseconds.
+    pub(crate) fn usual_error(&self, tick: Tick) -> i64 {
+        let passed = (tick.0 / 1_000_000) as i64 - self.rested_millis;
+        self.offset_millis + gain(passed.max(0), self.drift_millionths)
+    }
+
     /// Notes that the cluster has rested for `length`, so that the clock does not drift in it.
     pub(crate) fn rest(&mut self, length: Duration) {
         self.rested_millis += length.as_millis() as i64;

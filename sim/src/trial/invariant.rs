@@ -25,6 +25,8 @@ pub(super) enum Invariant {
     SessionsHold,
     /// C1 to C3.
     Linearizable,
+    /// C4.
+    LaterWins,
     /// A healthy cluster serves every request.
     Succeeds,
     /// An outcome query agrees with the first answer.
@@ -80,6 +82,7 @@ impl Invariant {
             Self::AgeIsBounded => "a bounded read is too old (R3)",
             Self::SessionsHold => "a session goes back (R4)",
             Self::Linearizable => "the history of a key is illegal",
+            Self::LaterWins => "an earlier write wins over a later one (C4)",
             Self::Succeeds => "a request fails in a healthy cluster",
             Self::OutcomesHold => "an outcome query contradicts an answer",
             Self::ExpiresOnTime => "a value ends at the wrong time",

@@ -1,11 +1,11 @@
 //! Looks into the machines during a run, which repairs nothing, and gathers the facts at its end.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::rc::Rc;
 use std::time::Duration;
 
-use dunlin_protocol::{OpId, Status, Tick, Times};
+use dunlin_protocol::{Millis, OpId, Status, Tick, Times};
 
 use super::invariant::Invariant;
 use super::journal::Journal;
@@ -27,6 +27,7 @@ const IMPOSED: u64 = 1 << 16;
 /// Looks at the clocks, and at one key after another. Never returns.
 pub(super) async fn observe(journal: Rc<Journal>) {
     let (mut keys, mut busy_at) = ((0..journal.plan.keys.len()).cycle(), journal.now());
+    let mut right_at = BTreeMap::new();
     loop {
         let (before, seldom) = (journal.now(), journal.plan.grace / LOOKS_IN_GRACE);
         if journal.is_busy.get() {
@@ -34,7 +35,7 @@ pub(super) async fn observe(journal: Rc<Journal>) {
         }
         let idle = journal.rest_left().max(before.since(busy_at) / 100);
         journal.net.sleep(idle.min(seldom).max(LOOKS.0)).await;
-        look_at_clocks(&journal, before);
+        look_at_clocks(&journal, before, &mut right_at);
         keys.by_ref()
             .take(LOOKS.1)
             .for_each(|key| look(&journal, key, false));
@@ -52,8 +53,8 @@ pub(super) fn look(journal: &Journal, key: usize, is_verified: bool) {
 }
 
 /// Notes how wrong the cluster's time is. It may exceed `max_clock_skew` only as docs/clocks.md
-/// says.
-fn look_at_clocks(journal: &Journal, since: Tick) {
+/// says. `right_at` has the last time at which each node's clock was confirmed and right.
+fn look_at_clocks(journal: &Journal, since: Tick, right_at: &mut BTreeMap<usize, Millis>) {
     let (world, mut facts) = (journal.net.world(), journal.facts.borrow_mut());
     let (now, skew) = (
         EPOCH + journal.net.elapsed(),
@@ -78,13 +79,22 @@ fn look_at_clocks(journal: &Journal, since: Tick) {
                 .map(|it| it.end.since(it.start))
                 .sum::<Duration>()
         };
-        if lead <= skew && (lag <= skew || lag <= skew + frozen()) {
-            (facts.lead, facts.lag) = (facts.lead.max(lead), facts.lag.max(lag));
+        // A region that restarts alone resumes from its last time, and extends TTLs by the rest.
+        let (machine, last) = (world.machine(node), right_at.entry(node).or_insert(EPOCH));
+        let is_held = !machine.is_confirmed() && *last <= time + skew;
+        if lead <= skew && (lag <= skew || is_held || lag <= skew + frozen()) {
+            let mut late = lag;
+            if machine.is_confirmed() {
+                *last = time;
+            } else {
+                late += machine.hardware().clock.read(world.now()).since(time);
+            }
+            (facts.lead, facts.lag) = (facts.lead.max(lead), facts.lag.max(late));
             continue;
         }
         (facts.misled_at, facts.misled_to) = (Some(since), Some(earliest));
         let how = format!("node {node} goes by a time that is {lead:?} ahead and {lag:?} behind");
-        if is_misled(world, node, since) {
+        if is_misled(world, node, since, since < facts.upgraded_at) {
             world.note(how)
         } else {
             journal.fail(Invariant::TimeHolds.broken(how))
@@ -92,8 +102,9 @@ fn look_at_clocks(journal: &Journal, since: Tick) {
     }
 }
 
-/// Whether half of the members, or of a node's region, had wrong clocks and no time to go by.
-fn is_misled(world: &World, node: usize, since: Tick) -> bool {
+/// Whether half of the members had wrong clocks and no time to go by. Before the upgrade, half of a
+/// node's region is enough.
+fn is_misled(world: &World, node: usize, since: Tick, is_old: bool) -> bool {
     let faults = world.played();
     let misled = BTreeSet::from_iter(faults.iter().filter_map(|played| {
         let Kind::Clock { node, millis } = played.fault.kind else {
@@ -136,7 +147,7 @@ fn is_misled(world: &World, node: usize, since: Tick) -> bool {
         let voters = Vec::from_iter(voters.map(|it| it.id.0 as usize));
         2 * voters.iter().filter(|it| misled.contains(it)).count() >= voters.len()
     };
-    is_half(None) || is_half(Some(world.region_of(node)))
+    is_half(None) || is_old && is_half(Some(world.region_of(node)))
 }
 
 fn freezes(world: &World) -> Vec<(usize, Range<Tick>)> {
@@ -156,6 +167,23 @@ pub(super) fn gather(journal: &Journal) -> Facts {
     facts.freezes = freezes(world);
     facts.accidents = world.accidents();
     let (collections, adoptions) = (world.collections(), world.adoptions());
+    let errors = world.machines.iter().flat_map(|machine| {
+        [Tick(0), world.now()].map(|at| machine.hardware().clock.usual_error(at))
+    });
+    let (behind, ahead) = (errors.clone().min(), errors.max());
+    facts.right_clocks = (behind.unwrap_or(0), ahead.unwrap_or(0));
+    let wrong = world
+        .played()
+        .into_iter()
+        .filter_map(|it| match it.fault.kind {
+            Kind::Clock { node, .. } | Kind::Drift { node, .. } => {
+                Some((node, it.began..it.ended.unwrap_or(world.now())))
+            }
+            _ => None,
+        });
+    facts.wrong_clocks = wrong.collect();
+    let clocks = adoptions.iter().map(|it| it.after.active().count());
+    facts.fewest_clocks = clocks.fold(journal.plan.layout.founders, usize::min);
     for (number, key) in facts.keys.iter_mut().enumerate() {
         let own = collections
             .iter()

@@ -32,6 +32,12 @@ pub(in crate::trial) struct Facts {
     /// The earliest time that a node has gone by since. It precedes `misled_at` if the nodes were
     /// down, and have booted with clocks behind.
     pub(in crate::trial) misled_to: Option<Tick>,
+    /// The errors of the slowest and of the fastest clock without a fault, in milliseconds.
+    pub(in crate::trial) right_clocks: (i64, i64),
+    /// Which machines had a wrong clock, and when.
+    pub(in crate::trial) wrong_clocks: Vec<(usize, Range<Tick>)>,
+    /// The lowest number of members whose clocks have counted at one time.
+    pub(in crate::trial) fewest_clocks: usize,
     /// When machines were lost for good.
     pub(in crate::trial) accidents: Vec<Tick>,
     /// For how long replicas accept requests of an operation, from the time of its id.

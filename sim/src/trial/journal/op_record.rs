@@ -30,6 +30,8 @@ pub(in crate::trial) struct OpRecord {
     pub(in crate::trial) has_own_id: bool,
     pub(in crate::trial) invoked: Tick,
     pub(in crate::trial) returned: Tick,
+    /// When the first copy of a write succeeded, if another one was still to come.
+    pub(in crate::trial) first_success: Option<Tick>,
     pub(in crate::trial) outcome: Outcome,
     /// How often the client sent it.
     pub(in crate::trial) attempts: u64,
@@ -71,6 +73,7 @@ impl OpRecord {
             has_own_id: false,
             invoked,
             returned,
+            first_success: None,
             outcome,
             attempts: 1,
             may_be_retried: false,
@@ -91,6 +94,11 @@ impl OpRecord {
             }
             _ => self.outcome.status,
         }
+    }
+
+    /// Returns when the user could first rely on a write.
+    pub(in crate::trial) fn acknowledged_at(&self) -> Tick {
+        self.first_success.unwrap_or(self.returned)
     }
 
     pub(in crate::trial) fn mutation(&self) -> Option<&Mutation> {

@@ -3,6 +3,7 @@
 mod calls;
 mod counts;
 mod history;
+mod order;
 mod promises;
 mod structure;
 mod success;
@@ -44,6 +45,7 @@ impl Findings {
             case.check_success(&mut findings);
             case.check_refusals(&mut findings);
             case.check_promises(&mut findings);
+            case.check_order(&mut findings);
             case.check_merge(&mut findings);
             case.check_quorums(&mut findings);
             case.check_grants(&mut findings);

@@ -21,7 +21,7 @@ impl Case<'_> {
                 // An attempt found the condition false, and its answer was lost. The library keeps
                 // the user's id. The history has to show that the condition was false.
                 Status::NotApplied => op.has_own_id,
-                Status::OutcomeUnknown => self.met_a_turn(op) || self.was_overtaken(op),
+                Status::OutcomeUnknown => self.met_a_turn(op),
                 status => is_acknowledged(status),
             };
             if op.must_succeed && !is_fine {
@@ -126,16 +126,6 @@ impl Case<'_> {
             .map_or(write.returned, |it| it.returned);
         let mut losses = self.key.losses.iter();
         losses.any(|it| it.has_quorum && read.invoked <= it.time.end && it.time.start <= refused)
-    }
-
-    /// Whether a plain write with a higher id was acknowledged, and may have come first. The reach
-    /// then covers the write (P4), and an id of the user cannot be replaced.
-    fn was_overtaken(self, write: &OpRecord) -> bool {
-        let overtakes = |it: &OpRecord| {
-            let is_plain = it.written() == Some(it.op_id);
-            is_plain && it.op_id > write.op_id && it.invoked < write.returned
-        };
-        write.has_own_id && write.is_serial() && self.key.ops.iter().any(overtakes)
     }
 
     /// Returns whether the key may have become serial during a plain write, or so shortly before it

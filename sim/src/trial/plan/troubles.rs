@@ -148,8 +148,14 @@ impl Round {
             // Some nodes of the region restart meanwhile, or all of them.
             let share = random.weighted(&[(2, 0.0), (1, 0.5), (1, 1.0)]);
             let at = random.duration(begins, begins + length / 2);
+            // They may boot with the same wrong clock, as from one time server.
+            let ahead = random.weighted(&[(2, 0), (1, 4_000), (1, 30_000)]);
             for node in 1..=layout.founders {
                 if layout.machines[node - 1] == names[0] && random.chance(share) {
+                    if ahead > 0 {
+                        let wrong = Fault::clock(node, ahead).at(at + Duration::from_millis(1));
+                        self.add(Part::Clocks, Scope::Named, wrong.lasting(length));
+                    }
                     let crash = Fault::crash(node).at(at).lasting(random.millis(10, 800));
                     self.add(Part::Crashes, Scope::Named, crash);
                 }

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use dunlin_client::{Cell, Client, Consistency, Error, Found, Write, Written};
+use dunlin_protocol::phrase::SUPERSEDED;
 use dunlin_protocol::{Action, Content, Edit, Expiry, Key, Mutation, OpId, Outcome, Status};
 
 use crate::trial::journal::op_record::Intent;
@@ -66,7 +67,7 @@ pub(super) fn write_ended(written: Result<Written, Error>) -> Ended {
         outcome: Outcome {
             version: it.version,
             number: it.number,
-            ..Outcome::of(Status::Ok)
+            ..Outcome::because(Status::Ok, if it.is_superseded { SUPERSEDED } else { "" })
         },
         op_id: it.op_id,
     })

@@ -1,12 +1,14 @@
-//! Writes as HTTP clients make them, through a proxy that sends each one twice.
+//! Writes as HTTP clients make them: with ids of their own, some by wrong clocks, and through a
+//! proxy that sends each write twice.
 
 use std::time::Duration;
 
 use dunlin_client::{Client, Refusal, WriteId};
-use dunlin_protocol::{Key, Millis, OpId, Times};
+use dunlin_protocol::{Key, Millis, OpId, Tick, Times};
 
 use super::call::{Ended, write_ended, write_for};
 use crate::random::Random;
+use crate::trial::journal::Journal;
 use crate::trial::journal::op_record::{Intent, is_decided};
 
 /// Refreshes the client's time as the HTTP server does for `hello`.
@@ -21,21 +23,36 @@ pub(super) async fn refresh_time(client: &Client, wall: Millis) {
     let _ = tokio::time::timeout(Duration::from_secs(1), refresh).await;
 }
 
-/// Generates a write id as docs/reference/clients.md describes.
-pub(super) fn write_id(client: &Client, random: &mut Random) -> Option<WriteId> {
+/// Returns the error of an id in milliseconds. Most ids have none.
+pub(super) fn id_error(random: &mut Random) -> i64 {
+    random.weighted(&[(14, 0), (1, -3_000), (2, -400), (2, 400), (1, 100)])
+}
+
+/// Generates a write id as docs/reference/clients.md describes, and adds an error to it. A client
+/// that is ahead therefore adds its error to the stamps that it has seen.
+pub(super) fn write_id(client: &Client, error: i64, random: &mut Random) -> Option<WriteId> {
     let time = (client.cluster_time()?.0 * 1_000).max(WriteId::floor(client) + 1);
+    let time = time.saturating_add_signed(error * 1_000);
     let text = format!("{time}.{:016x}.{}", random.next(), WriteId::basis(client));
     WriteId::parse(&text, Duration::ZERO).ok()
 }
 
-/// Sends a write, and again after `delay`, whether or not the first copy has ended.
+/// Generates the UUIDv7 of an application whose clock has this error.
+pub(super) fn uuid(client: &Client, error: i64, random: &mut Random) -> OpId {
+    let wall = client.draw_op_id().wall().0.saturating_add_signed(error);
+    let counter = 0x7000 | random.below(0x1000) as u16;
+    OpId::new(Millis(wall), counter, 0b10 << 62 | random.next() >> 2)
+}
+
+/// Sends a write, and again after `delay`, whether or not the first copy has ended. Also returns
+/// when a copy first succeeded.
 pub(super) async fn call_twice(
-    client: &Client,
+    (client, journal): (&Client, &Journal),
     key: &Key,
     intent: &Intent,
     (id, delay): (WriteId, Duration),
     timeout: Duration,
-) -> Ended {
+) -> (Ended, Option<Tick>) {
     let copy = async |delay| {
         tokio::time::sleep(delay).await;
         let write = write_for(client, key.to_bytes(), intent, OpId::ZERO).expect("it writes");
@@ -45,14 +62,16 @@ pub(super) async fn call_twice(
             .timeout(timeout)
             .report_refusal(&refusal)
             .await;
-        write_ended(refusal.error().map_or(written, Err))
+        let is_written = written.is_ok();
+        let ended = write_ended(refusal.error().map_or(written, Err));
+        (ended, is_written, journal.stamp())
     };
     let (first, second) = tokio::join!(biased; copy(Duration::ZERO), copy(delay));
-    // The client believes any decision. A refusal covers only its own copy.
-    std::cmp::max_by_key(first, second, |it| {
-        (
-            is_decided(it.outcome.status),
-            it.outcome.status.is_indefinite(),
-        )
-    })
+    // The client believes the first decision. A refusal covers only its own copy.
+    let (ended, is_written, at) = std::cmp::max_by_key(first, second, |(it, _, at)| {
+        let status = it.outcome.status;
+        let rank = (is_decided(status), status.is_indefinite());
+        (rank, std::cmp::Reverse(*at))
+    });
+    (ended, is_written.then_some(at))
 }

@@ -271,16 +271,16 @@ impl User {
     }
 
     /// Returns the id and the delay of a write that is sent twice. Chunks would make it serial.
-    async fn resend(&mut self, intents: &[Intent]) -> Option<(WriteId, Duration)> {
+    async fn resend(&mut self, intents: &[Intent], error: i64) -> Option<(WriteId, Duration)> {
         let is_whole = matches!(intents, [Intent { action: Action::Write { mutation, .. }, .. }] if mutation.byte_len() <= CHUNK_LEN as usize);
         if !(is_whole && self.journal.plan.parts.has(Part::Resends) && self.random.chance(0.4)) {
             return None;
         }
         let wall = EPOCH + self.journal.net.elapsed();
         Box::pin(resends::refresh_time(&self.client, wall)).await;
-        let mean = Duration::from_millis(self.random.weighted(&[(1, 2), (2, 100)]));
+        let mean = Duration::from_millis(self.random.weighted(&[(2, 2), (3, 100), (1, 1_500)]));
         Some((
-            resends::write_id(&self.client, &mut self.random)?,
+            resends::write_id(&self.client, error, &mut self.random)?,
             self.random.exponential(mean),
         ))
     }
@@ -296,12 +296,14 @@ impl User {
         // A write under an id of the user is always serial, so others leave it to the library.
         let has_own_id =
             matches!(&intents[..], [it] if it.action.is_conditional()) && self.random.chance(0.2);
-        let resend = self.resend(&intents).await.filter(|_| !has_own_id);
-        let own_id = if has_own_id {
-            client.draw_op_id()
-        } else {
-            OpId::ZERO
+        let error = resends::id_error(&mut self.random);
+        let resend = self.resend(&intents, error).await.filter(|_| !has_own_id);
+        let own_id = match (has_own_id, error) {
+            (false, _) => OpId::ZERO,
+            (true, 0) => client.draw_op_id(),
+            (true, _) => resends::uuid(&client, error, &mut self.random),
         };
+        let mut first_success = None;
         let before = Vec::from_iter(
             intents
                 .iter()
@@ -312,14 +314,11 @@ impl User {
         let ended = match &intents[..] {
             [intent] => vec![match resend {
                 Some(it) => {
-                    Box::pin(resends::call_twice(
-                        &client,
-                        name(intent),
-                        intent,
-                        it,
-                        timeout,
-                    ))
-                    .await
+                    let via = (&client, &*journal);
+                    let twice = resends::call_twice(via, name(intent), intent, it, timeout);
+                    let ended;
+                    (ended, first_success) = Box::pin(twice).await;
+                    ended
                 }
                 None => call(&client, name(intent), intent, own_id, timeout).await,
             }],
@@ -350,11 +349,14 @@ impl User {
             self.workload.learn(&intent, &outcome);
             let is_refused =
                 status == Status::InvalidLevel && !(was_allowed && self.is_allowed(&intent));
-            let is_mistimed = self.is_mistimed(own_id, &outcome);
+            // A key may have forgotten an id that is behind, and nodes refuse one far ahead.
+            let is_mistimed = self.is_mistimed(own_id, &outcome)
+                || error != 0 && (resend.is_some() || has_own_id && journal.plan.is_crowded());
             let op = OpRecord {
                 session: Some(self.session),
                 op_id: op_id.max(own_id),
                 has_own_id: has_own_id || resend.is_some(),
+                first_success,
                 attempts,
                 // Stamps run ahead of the time by some nanoseconds.
                 may_be_retried: (journal.net.world().ruled_out_at())

@@ -24,26 +24,70 @@ fn only_a_value_that_is_no_number_rules_out_an_increment() {
 }
 
 #[test]
-fn only_a_plain_write_with_a_higher_id_leaves_an_own_id_in_doubt() {
-    let fails = Some(Succeeds);
-    for (id, put_id, has_own_id, broken) in [
-        (1, 2, true, None),
-        (3, 2, true, fails),
-        (1, 2, false, fails),
-        // Only a serial write has a version above its id.
-        (0, 1, true, fails),
-    ] {
-        let overtaken = OpRecord {
-            outcome: Outcome::of(Status::OutcomeUnknown),
-            op_id: version(id),
-            has_own_id,
-            must_succeed: true,
-            ..write(3, Level::Serial, vec![Condition::Present], value(3, 0))
-        };
-        let first = OpRecord {
-            op_id: version(put_id),
-            ..put(2, Level::Quorum)
-        };
-        check(&facts(vec![first, overtaken]), broken);
+fn a_plain_write_with_a_higher_id_excuses_no_doubt() {
+    let overtaken = OpRecord {
+        outcome: Outcome::of(Status::OutcomeUnknown),
+        op_id: version(1),
+        has_own_id: true,
+        must_succeed: true,
+        ..write(3, Level::Serial, vec![Condition::Present], value(3, 0))
+    };
+    check(
+        &facts(vec![put(2, Level::Quorum), overtaken]),
+        Some(Succeeds),
+    );
+}
+
+/// Returns a put at this second, whose id has another time.
+fn put_with_id(second: u64, id: u64, level: Level, message: &str) -> OpRecord {
+    OpRecord {
+        op_id: version(id),
+        outcome: Outcome {
+            version: version(id),
+            ..Outcome::because(Status::Ok, message)
+        },
+        ..put(second, level)
     }
+}
+
+#[test]
+fn only_a_slow_write_that_says_so_may_lose_to_an_earlier_one() {
+    let told = dunlin_protocol::phrase::SUPERSEDED;
+    for (earlier_id, later_id, message, right_clocks, broken) in [
+        (5, 4, "", (0, 0), Some(LaterWins)),
+        (5, 4, told, (0, 0), None),
+        (5, 4, "", (-1_000, 1_000), None),
+        (8, 7, told, (0, 0), Some(LaterWins)),
+    ] {
+        let mut facts = facts(vec![
+            put_with_id(5, earlier_id, Level::Quorum, ""),
+            put_with_id(7, later_id, Level::Quorum, message),
+        ]);
+        facts.right_clocks = right_clocks;
+        check(&facts, broken);
+    }
+}
+
+#[test]
+fn only_half_of_the_clocks_excuse_a_future_write_below_a_quorum() {
+    for (fewest_clocks, broken) in [(3, Some(LaterWins)), (2, None)] {
+        let ops = vec![put_with_id(5, 600, Level::One, ""), put(7, Level::Quorum)];
+        let mut facts = facts(ops);
+        facts.keys[0].calms.push((at(700), head(600, false)));
+        (facts.wrong_clocks, facts.fewest_clocks) = (vec![(1, at(0)..at(6))], fewest_clocks);
+        check(&facts, broken);
+    }
+}
+
+#[test]
+fn a_late_copy_must_not_follow_a_later_write() {
+    let copied = OpRecord {
+        first_success: Some(at(2)),
+        returned: at(8),
+        ..put(1, Level::One)
+    };
+    let mut seen = read(9, Some(1));
+    seen.outcome.version = version(7);
+    let ops = vec![copied, put(4, Level::Serial), seen];
+    check(&facts(ops), Some(LaterWins));
 }
