@@ -11,6 +11,8 @@ pub struct Attempt {
     pub op_id: OpId,
     /// Whether an earlier attempt or a plain write may have been sent.
     pub tried: bool,
+    /// What another attempt may have achieved as a plain write.
+    pub plain: Plain,
     /// How many replicas must hold the record before the answer. A quorum always must accept it. If
     /// this is more than a quorum, so many must also commit it. `usize::MAX` means all of them,
     /// and [`EACH_REGION`](Self::EACH_REGION) a majority of every region.
@@ -18,6 +20,17 @@ pub struct Attempt {
     /// Whether a failed condition brings the record that made it fail. Otherwise, it brings only
     /// the version.
     pub wants_current: bool,
+}
+
+/// What an operation may have achieved as a plain write. P4 depends on it.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Plain {
+    /// Nothing, because every attempt goes to a proposer.
+    Never,
+    /// Replicas may have stored it, but only a quorum can have acknowledged it.
+    Stored,
+    /// A minority may have acknowledged it, unseen by every proposer.
+    Acknowledged,
 }
 
 impl Attempt {

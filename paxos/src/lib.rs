@@ -23,7 +23,7 @@ mod proposer;
 mod tally;
 mod transaction;
 
-pub use attempt::Attempt;
+pub use attempt::{Attempt, Plain};
 pub use config::{Config, Context};
 pub use effect::{Effect, Ending};
 pub use proposer::Proposer;

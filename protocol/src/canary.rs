@@ -91,6 +91,14 @@ pub enum Canary {
     HungDiskIsHealthy,
     /// A node vouches for a topology that it knows to be old, and clients take its word.
     SickNodeVouches,
+    /// A region that restarts while it is cut off goes by its wall clocks.
+    RegionTrustsItsClock,
+    /// A write that has met a higher stamp gets a bare success.
+    SupersededIsHidden,
+    /// A node starts a write before the time of its id, and its clock follows that id.
+    IdsLeadTheClock,
+    /// A proposer applies a late copy of a write that a minority has acknowledged.
+    LateCopyIsApplied,
 }
 
 thread_local! {
@@ -137,6 +145,10 @@ impl Canary {
         Self::NothingIsShed,
         Self::HungDiskIsHealthy,
         Self::SickNodeVouches,
+        Self::RegionTrustsItsClock,
+        Self::SupersededIsHidden,
+        Self::IdsLeadTheClock,
+        Self::LateCopyIsApplied,
     ];
 
     /// Whether this build has the bugs.

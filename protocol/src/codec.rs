@@ -264,6 +264,7 @@ impl PeerRequest {
             Self::Relay(_) => Opcode::PeerRelay,
             Self::Gather(_) => Opcode::PeerGather,
             Self::Outage(_) => Opcode::PeerOutage,
+            Self::Time => Opcode::PeerTime,
         }
     }
 
@@ -278,7 +279,7 @@ impl PeerRequest {
                 topology,
                 mark,
             } => encode_body(out, &(epoch, topology, mark)),
-            Self::Ping => (),
+            Self::Ping | Self::Time => (),
             Self::Batch(call) => compact::encode_only(out, call),
             Self::Operate(operation) => encode_operation(out, operation, None),
             Self::Change(change) => encode_body(out, change),
@@ -307,6 +308,7 @@ impl PeerRequest {
             }
             Opcode::PeerBatch => compact::decode_batch(frame, Self::Batch),
             Opcode::PeerPing => empty(frame).map(|()| Self::Ping),
+            Opcode::PeerTime => empty(frame).map(|()| Self::Time),
             Opcode::PeerOperate => compact::decode(frame, Self::Operate),
             Opcode::PeerChange => decode_body(opcode, &frame.body).map(Self::Change),
             Opcode::PeerCommits => compact::decode_only(frame, Self::Commits),

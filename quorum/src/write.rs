@@ -47,6 +47,8 @@ pub struct Write {
     confirmed: ReplicaSet,
     /// Replicas that refused because the key is serial.
     serial: ReplicaSet,
+    /// Those of them that cannot have confirmed an earlier copy.
+    never_confirmed: ReplicaSet,
     /// Replicas that will not confirm for another reason.
     failed: ReplicaSet,
     /// Whether a replica stored the record, or may have.
@@ -75,6 +77,7 @@ impl Write {
             resend,
             confirmed: ReplicaSet::EMPTY,
             serial: ReplicaSet::EMPTY,
+            never_confirmed: ReplicaSet::EMPTY,
             failed: ReplicaSet::EMPTY,
             may_be_stored: false,
             is_superseded: false,
@@ -117,8 +120,11 @@ impl Write {
                 self.is_superseded |= stamp > self.record.stamp;
                 self.confirmed.insert(replica);
             }
-            Answer::Reply(RegisterReply::Refused { .. }) => {
+            Answer::Reply(RegisterReply::Refused { seen }) => {
                 self.serial.insert(replica);
+                if seen < self.record.stamp {
+                    self.never_confirmed.insert(replica);
+                }
             }
             Answer::Reply(_) => self.fail(replica, Some(Status::BadFrame), true),
             Answer::Refused { status, .. } => {
@@ -192,6 +198,11 @@ impl Write {
         self.is_superseded
     }
 
+    /// Whether all replicas have refused the write, and none can have confirmed another copy.
+    pub fn is_unacknowledged(&self) -> bool {
+        self.never_confirmed == self.all()
+    }
+
     fn all(&self) -> ReplicaSet {
         self.target.quorums.all()
     }
@@ -254,10 +265,13 @@ impl Write {
     }
 
     /// Continues serially. If no replica stored the record so far, this waits for the remaining
-    /// answers, because they tell whether the write was tried.
+    /// answers, because they tell whether the write was tried. Below a quorum, they also tell
+    /// whether another copy was acknowledged.
     fn go_serial(&mut self, now: Tick) {
         let tried = self.resend || self.may_be_stored;
-        if tried || self.unanswered().is_empty() {
+        let open = self.unanswered().and(self.target.alive);
+        let may_learn = !self.target.is_quorum() && self.never_confirmed.or(open) == self.all();
+        if tried && !may_learn || self.unanswered().is_empty() {
             Mark::WriteTurnsSerial.meet();
             return self.finish(WriteEnding::GoSerial { tried });
         }

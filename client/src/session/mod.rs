@@ -325,7 +325,8 @@ impl Session {
             .max(self.seen.max(floor).hlc() + 1)
             .max(self.last_id + 1);
         self.last_id = hlc;
-        Some(OpId::from_hlc(hlc, self.origin))
+        // Nodes refuse an id that looks like a UUID, whose origin begins with the bits 10.
+        Some(OpId::from_hlc(hlc, self.origin | self.origin >> 63 << 62))
     }
 
     /// Reserves the ids that follow the last one, for the other writes of its batch.

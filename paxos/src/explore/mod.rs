@@ -72,6 +72,10 @@ pub(crate) enum Rule {
     ExpiryNeedsPromises,
     /// 2.1: the lineage has the results of commands.
     Results,
+    /// P4: only a lineage that has dropped nothing shows that an id behind a plain write is new.
+    WholeLineage,
+    /// P4: an operation that may have been plain is not applied behind a plain write.
+    MayBePlain,
 }
 
 /// Returns what a proposer without the rule sees of the views.
@@ -119,6 +123,11 @@ pub(crate) fn bend(broken: Option<Rule>, case: &Case<'_>, judgement: Judgement) 
         (Some(Rule::Applied), _) if is_write => again(&without(false)),
         (Some(Rule::Never), _) if is_write => again(&without(true)),
         (Some(Rule::Reach), _) if is_write => again(&case.lineage.clone().with_reach(Stamp::ZERO)),
+        (Some(Rule::MayBePlain), _) if is_write => Case {
+            plain: crate::Plain::Never,
+            ..*case
+        }
+        .judge(),
         (Some(Rule::Fence), Judgement::Propose { answer, .. })
             if matches!(
                 &answer,

@@ -4,7 +4,7 @@ use dunlin_protocol::Mark;
 
 use super::Rule;
 use super::counts::Counts;
-use super::schedule::{CONTESTS, FAST, FUTURE, RENEWALS, run};
+use super::schedule::{CONTESTS, FAST, FUTURE, RENEWALS, SLOW, run};
 
 fn seeds(default: u64) -> u64 {
     std::env::var("DUNLIN_PAXOS_SEEDS")
@@ -126,6 +126,12 @@ fn operations_continue_after_future_ballots() {
 }
 
 #[test]
+fn slow_ids_are_applied_once_behind_plain_writes() {
+    let counts = explore(SLOW);
+    assert!(counts.plain > 200 && counts.retried > 200);
+}
+
+#[test]
 fn the_same_seed_gives_the_same_schedule() {
     let of = |seed| format!("{:?}", run(seed, None));
     for seed in 0..20 {
@@ -140,7 +146,7 @@ fn the_same_seed_gives_the_same_schedule() {
 /// `DUNLIN_PAXOS_SEEDS`, the number of seeds to try, it begins at the first seed of its kind.
 fn check_needed(rule: Rule, from: u64) {
     let from = if std::env::var_os("DUNLIN_PAXOS_SEEDS").is_some() {
-        from & (CONTESTS | FAST | RENEWALS)
+        from & (CONTESTS | FAST | RENEWALS | SLOW)
     } else {
         from
     };
@@ -182,6 +188,8 @@ fn each_rule_is_needed() {
         (Rule::FastNeedsAll, FAST + 550),
         (Rule::ExpiryNeedsPromises, FAST + RENEWALS),
         (Rule::Results, FAST),
+        (Rule::WholeLineage, SLOW + 4_900),
+        (Rule::MayBePlain, SLOW + 11_100),
     ] {
         check_needed(rule, from);
     }

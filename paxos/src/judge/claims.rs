@@ -98,6 +98,7 @@ pub(crate) fn evaluate(
         action: &Action::Outcome,
         op_id,
         tried: false,
+        plain: crate::Plain::Stored,
         current: claim,
         lineage,
         wants_current: false,

@@ -12,6 +12,7 @@ use dunlin_protocol::{
     Action, Command, Condition, Content, Mark, Millis, Mutation, OpId, RecordHead, Stamp,
 };
 
+use crate::attempt::Plain;
 use crate::effect::Ending;
 use crate::lineage::Lineage;
 
@@ -26,6 +27,8 @@ pub(crate) struct Case<'a> {
     /// Whether the operation may have been tried before: by an earlier attempt, as a plain write,
     /// or by this proposer.
     pub(crate) tried: bool,
+    /// `Never` also promises that the lineage has not dropped the operation.
+    pub(crate) plain: Plain,
     pub(crate) current: &'a RecordView,
     /// The operations up to this record.
     pub(crate) lineage: &'a Lineage,
@@ -160,6 +163,34 @@ impl Case<'_> {
         }
     }
 
+    /// P4: whether the operation may have taken effect without a trace in the lineage.
+    fn may_be_forgotten(&self) -> bool {
+        let is_covered = self.lineage.reach() >= self.op_id;
+        match self.plain {
+            Plain::Never if self.tried && self.is_behind_plain_write() => self.is_fenced(),
+            Plain::Never | Plain::Stored => is_covered,
+            Plain::Acknowledged => is_covered || self.head().version > self.op_id,
+        }
+    }
+
+    /// Whether the reach covers the operation only because of a plain write. Only a plain write has
+    /// its id as its stamp. One that is long after the id may have replaced a tombstone (P2).
+    fn is_behind_plain_write(&self) -> bool {
+        let reach = self.lineage.reach();
+        reach > self.op_id
+            && self.lineage.find(reach) == Some(reach)
+            && !reach.is_long_after(self.op_id)
+    }
+
+    /// Returns the id under which a query marks an operation whose outcome stays unknown (1.8).
+    fn fence(&self) -> OpId {
+        OpId::from_hlc(self.op_id.hlc(), !self.op_id.origin())
+    }
+
+    fn is_fenced(&self) -> bool {
+        self.lineage.find(self.fence()).is_some()
+    }
+
     fn judge_read(&self) -> Judgement {
         if self.is_expired() {
             return self.expire(Reply::Record);
@@ -186,24 +217,30 @@ impl Case<'_> {
                 let number = self.lineage.result(self.op_id);
                 return settle(Ending::OutcomeApplied { version, number });
             }
-            Memory::Nothing if self.lineage.reach() >= self.op_id => return Judgement::Unknown,
             Memory::Nothing => {}
         }
+        let (mark, ending) = match self.is_behind_plain_write() {
+            true if self.is_fenced() => return settle(Ending::Unknown),
+            // It may have been a plain write. If it was not, it could still be applied.
+            true => (self.fence(), Ending::Unknown),
+            false if self.lineage.reach() >= self.op_id => return Judgement::Unknown,
+            false => (self.op_id, Ending::NotApplied),
+        };
         let Some(content) = self.current.content.clone() else {
             return Judgement::Incomplete;
         };
-        self.never(content, Ending::NotApplied)
+        self.never(mark, content, ending)
     }
 
     /// Decides that the operation never will be applied, and changes nothing that a user sees. All
     /// other attempts at it then find the decision, or a reach that covers it.
-    fn never(&self, content: Content, ending: Ending) -> Judgement {
+    fn never(&self, op_id: OpId, content: Content, ending: Ending) -> Judgement {
         Mark::DecidedNever.meet();
         let draft = Draft {
             op_id: OpId::ZERO,
             content,
             expires_at: self.head().expires_at,
-            mark: Some(self.op_id),
+            mark: Some(op_id),
         };
         Judgement::Propose {
             draft,
@@ -223,7 +260,7 @@ impl Case<'_> {
             }
             // This holds for first attempts, too. A later attempt may have overtaken this one, and
             // the record may have forgotten it since.
-            Memory::Nothing if self.lineage.reach() >= self.op_id => {
+            Memory::Nothing if self.may_be_forgotten() => {
                 return if self.tried {
                     Judgement::Unknown
                 } else {
@@ -281,7 +318,7 @@ impl Case<'_> {
                 answer: Reply::Fixed(ending),
                 shortcut: self.stable,
             },
-            Some(content) => self.never(content.clone(), ending),
+            Some(content) => self.never(self.op_id, content.clone(), ending),
             None => Judgement::Incomplete,
         }
     }

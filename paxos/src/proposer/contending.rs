@@ -199,6 +199,7 @@ impl Proposer {
             action: &attempt.action,
             op_id: attempt.op_id,
             tried: item.is_tried(),
+            plain: attempt.plain,
             current: record,
             lineage: self.memory.lineage(),
             wants_current: attempt.wants_current,

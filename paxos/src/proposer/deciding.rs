@@ -7,6 +7,7 @@ use dunlin_protocol::{
     Action, Ballot, Command, Content, DrawError, Mark, Record, ReplicaSet, Stamp, WHOLE_LEN,
 };
 
+use crate::attempt::Plain;
 use crate::config::Context;
 use crate::effect::Ending;
 use crate::fingerprint::Fingerprint;
@@ -242,10 +243,20 @@ impl Proposer {
         present: &RecordView,
     ) -> Result<Step, DrawError> {
         let attempt = &item.attempt;
+        // A lineage drops operations only when it is full, or long after they have expired.
+        let is_whole = self.memory.lineage().len() < self.config.lineage
+            && attempt.op_id.wall() + self.config.times.op_lifetime >= cx.now.wall;
+        let plain = match attempt.plain {
+            #[cfg(test)]
+            plain if self.broken == Some(crate::explore::Rule::WholeLineage) => plain,
+            Plain::Never if !is_whole => Plain::Stored,
+            plain => plain,
+        };
         let case = Case {
             action: &attempt.action,
             op_id: attempt.op_id,
             tried: item.is_tried(),
+            plain,
             current: present,
             lineage: self.memory.lineage(),
             wants_current: attempt.wants_current,
@@ -303,7 +314,10 @@ impl Proposer {
             }
             Judgement::Redraw => {
                 Mark::IdForgotten.meet();
-                let reach = self.memory.lineage().reach();
+                let mut reach = self.memory.lineage().reach();
+                if plain == Plain::Acknowledged {
+                    reach = reach.max(present.head.version);
+                }
                 Step::Stays {
                     ending: Ending::Redraw { reach },
                     is_sure: true,

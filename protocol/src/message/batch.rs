@@ -80,6 +80,8 @@ pub enum BatchResult {
     Tried,
     /// The write has lost to another one while the node's clock may have stood still.
     Unknown,
+    /// Like `Written`, but a replica had a higher stamp. Needs a client of version 5.
+    Superseded,
 }
 
 /// The reply to a [`Batch`].

@@ -88,6 +88,7 @@ pub enum Opcode {
     PeerCommits = 0x24,
     PeerOutage = 0x25,
     PeerNotice = 0x26,
+    PeerTime = 0x27,
     PeerBulk = 0x2c,
     ClientOperate = 0x40,
     ClientScan = 0x41,
@@ -130,7 +131,7 @@ pub enum Opcode {
 }
 
 impl Opcode {
-    const ALL: [Self; 59] = [
+    const ALL: [Self; 60] = [
         Self::Hello,
         Self::Welcome,
         Self::Trace,
@@ -190,6 +191,7 @@ impl Opcode {
         Self::ClientChangeRegion,
         Self::ClientAbandoned,
         Self::PeerNotice,
+        Self::PeerTime,
     ];
 
     /// The first version that has this kind of message.
@@ -233,6 +235,7 @@ impl Opcode {
             | Self::ClientReplicaScan => Version(2),
             Self::ClientAcceptClock => Version::ACCEPT_CLOCK,
             Self::ClientLearnTopology => Version::LEARN_TOPOLOGY,
+            Self::PeerTime => Version::PLAIN_WRITES,
             Self::PeerBulk => Version::BLOCKS,
             Self::PeerCommits => Version::FAST_ROUND,
             Self::ClientBatch | Self::PeerBatch => Version::BATCHES,

@@ -252,6 +252,8 @@ pub enum PeerRequest {
     /// Report which members are down. The reply echoes this reading of the sender's monotonic
     /// clock, which bounds its age.
     Outage(u64),
+    /// Asks for a time that has certainly passed (docs/protocol.md 2.7). Needs version 5.
+    Time,
 }
 
 /// A node's reply to another node.
@@ -304,6 +306,8 @@ pub enum PeerReplyBody {
     Gathered(Box<Gathered>),
     /// The reply to [`PeerRequest::Outage`].
     Outage(u64, Box<OutageReport>),
+    /// The reply to [`PeerRequest::Time`].
+    Time(Millis),
     /// The reply to [`PeerRequest::Batch`].
     #[serde(skip)]
     Batch(KeyReplies),

@@ -40,7 +40,8 @@ pub enum RegisterReply<V = View> {
     },
     /// To Write: the key is serial here.
     Refused {
-        /// The highest stamp or ballot seen.
+        /// A bound of the plain writes that the replica can have confirmed (docs/protocol.md 1.4).
+        /// The register gives the highest stamp or ballot seen, and a node may know a lower bound.
         seen: Stamp,
     },
     /// To Install: stored, or something as new was there.

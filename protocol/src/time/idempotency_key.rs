@@ -34,8 +34,7 @@ fn id_in(text: &str) -> Option<OpId> {
         return None;
     }
     let bits = u128::from_str_radix(&uuid.replace('-', ""), 16).ok()?;
-    let (version, variant) = (bits >> 76 & 0xf, bits >> 62 & 0b11);
-    (version == 7 && variant == 0b10).then(|| OpId::from_bits(bits))
+    Some(OpId::from_bits(bits)).filter(|it| it.is_uuid())
 }
 
 impl Times {

@@ -121,6 +121,12 @@ impl Stamp {
         self.origin() >> 32 == SUCCESSOR_ORIGIN >> 32
     }
 
+    /// Whether these are the bits of a UUIDv7. No plain write has such an id, except with `serial`
+    /// off (docs/protocol.md 1.5).
+    pub const fn is_uuid(self) -> bool {
+        self.counter() >> 12 == 7 && self.origin() >> 62 == 0b10
+    }
+
     /// Whether this stamp was certainly generated after `other`, however wrong the clocks were.
     ///
     /// The limit is 20 s, twice the default `max_clock_skew`.

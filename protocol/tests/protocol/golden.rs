@@ -20,6 +20,7 @@ mod version_3_names;
 mod version_3_origins;
 mod version_3_topology;
 mod version_4_recovery;
+mod version_5;
 
 use std::fmt::Debug;
 

@@ -41,6 +41,10 @@ fn catchers(canary: Canary) -> &'static [Invariant] {
         Canary::RecoverEvictsStrangers => &[Invariant::RecoverIsRight],
         Canary::RefusalLeavesProposal => &[Invariant::RefusalsHold],
         Canary::ResendGetsNewId => &[Invariant::Linearizable],
+        Canary::RegionTrustsItsClock
+        | Canary::SupersededIsHidden
+        | Canary::IdsLeadTheClock
+        | Canary::LateCopyIsApplied => &[Invariant::LaterWins],
         Canary::OldHomeReturns => &[Invariant::OldHomeStaysOut],
         Canary::ReadIgnoresClaim | Canary::CommitIgnoresAbort | Canary::RecoveryDropsWrites => {
             &[Invariant::Serializable]
@@ -81,7 +85,17 @@ pub(super) fn only(canary: Canary) -> Option<&'static [Part]> {
         Canary::RefusalLeavesProposal => {
             &[Part::Plain, Part::Serial, Part::Partitions, Part::Crashes]
         }
-        Canary::ResendGetsNewId => &[Part::Plain, Part::Resends],
+        Canary::ResendGetsNewId | Canary::SupersededIsHidden | Canary::IdsLeadTheClock => {
+            &[Part::Plain, Part::Resends]
+        }
+        Canary::RegionTrustsItsClock => &[
+            Part::Plain,
+            Part::Homes,
+            Part::Partitions,
+            Part::Crashes,
+            Part::Clocks,
+        ],
+        Canary::LateCopyIsApplied => &[Part::Plain, Part::Serial, Part::Resends, Part::Partitions],
         Canary::OldHomeReturns => &[Part::Serial, Part::Failover],
         Canary::ReadIgnoresClaim | Canary::CommitIgnoresAbort | Canary::RecoveryDropsWrites => &[
             Part::Plain,

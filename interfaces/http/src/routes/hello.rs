@@ -1,5 +1,6 @@
 //! `GET /v1/hello/{keyspace}`: what a client needs to generate write ids.
 
+use std::ops::RangeInclusive;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use axum::Extension;
@@ -19,8 +20,9 @@ use crate::problem::Problem;
 use crate::request::session::Session;
 use crate::request::{Query, Target};
 
-/// How far the estimate of the cluster's time may be from the machine's clock if the two agree.
-const ESTIMATE_ERROR_MICROS: u64 = 250_000;
+/// How far the machine's clock may be ahead of the estimate of the cluster's time if the two agree.
+/// A delayed reply only lowers the estimate.
+const ESTIMATE_ERROR_MICROS: RangeInclusive<i64> = -2_000..=10_000;
 
 /// The parts of a write id.
 #[derive(Serialize, ToSchema)]
@@ -81,5 +83,7 @@ fn micros(estimate: Millis) -> u64 {
         SystemTime::now().duration_since(UNIX_EPOCH),
     );
     let exact = now.ok().and_then(|it| u64::try_from(it.as_micros()).ok());
-    (exact.filter(|it| it.abs_diff(estimate) < ESTIMATE_ERROR_MICROS)).unwrap_or(estimate)
+    let agrees =
+        |it: &u64| ESTIMATE_ERROR_MICROS.contains(&it.wrapping_sub(estimate).cast_signed());
+    exact.filter(agrees).unwrap_or(estimate)
 }

@@ -147,12 +147,13 @@ impl From<PeerReplyBody> for Reply {
             PeerReplyBody::Refused { status, seen, .. } => {
                 Self::Answer(Answer::Refused { status, seen })
             }
-            PeerReplyBody::Topology { .. } | PeerReplyBody::Pong | PeerReplyBody::Outage(..) => {
-                Self::Answer(Answer::Refused {
-                    status: Status::BadFrame,
-                    seen: Stamp::ZERO,
-                })
-            }
+            PeerReplyBody::Topology { .. }
+            | PeerReplyBody::Pong
+            | PeerReplyBody::Time(_)
+            | PeerReplyBody::Outage(..) => Self::Answer(Answer::Refused {
+                status: Status::BadFrame,
+                seen: Stamp::ZERO,
+            }),
         }
     }
 }

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use dunlin_protocol::message::Notice;
 use dunlin_protocol::{
-    BootNumber, Epoch, KeyspaceId, NodeId, PreferenceList, ReplicaSet, Size, Tick, Topology,
-    Traffic,
+    BootNumber, Epoch, KeyspaceId, Millis, NodeId, PreferenceList, ReplicaSet, Size, Tick,
+    Topology, Traffic,
 };
 use dunlin_quorum::Latency;
 
@@ -29,6 +29,10 @@ pub(crate) struct Peers {
     pub(crate) avoidance: Avoidance,
     /// When a peer's clock last showed that this machine may have been paused.
     pub(crate) overtaken_at: Option<Tick>,
+    /// The highest cluster time at which this node has served.
+    pub(crate) peak_time: Millis,
+    /// How far the time of a region that has restarted alone is held back.
+    pub(crate) held_back: Duration,
     /// The connected nodes whose clocks agreed with the cluster's time when they were last asked.
     pub(crate) agreeing_clocks: BTreeSet<NodeId>,
     connected: BTreeMap<NodeId, BootNumber>,
@@ -65,6 +69,8 @@ impl Peers {
             me,
             avoidance: Avoidance::new(me),
             overtaken_at: None,
+            peak_time: Millis::NONE,
+            held_back: Duration::ZERO,
             agreeing_clocks: BTreeSet::new(),
             connected: BTreeMap::new(),
             down: BTreeSet::new(),

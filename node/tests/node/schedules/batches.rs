@@ -4,7 +4,7 @@ use dunlin_protocol::message::BatchResult::{Skipped, Tried, Written};
 use dunlin_protocol::message::{
     Batch, BatchAction, BatchResult, ClientRequest, KeyRequest, PeerRequest, ReplyBody,
 };
-use dunlin_protocol::{Change, Epoch, KeyspaceId, Level, Setting, Stamp, Status};
+use dunlin_protocol::{Change, Epoch, KeyspaceId, Level, Setting, Stamp, Status, Version};
 
 use super::net::{Body, Message, Net, increment, key_of, put, put_for, read};
 use super::upgrades::{finish, lock_all};
@@ -109,14 +109,29 @@ fn only_exceptions_are_skipped() {
     );
     assert_eq!(shown(&net, request), "1?-??");
 
-    let mut ahead = put("ahead", "v", Level::All);
-    ahead.op_id = Stamp::new(net.wall() + std::time::Duration::from_millis(300), 0, 8);
-    net.operate(0, ahead);
+    net.pass(1);
+    let slow = puts(&net, &["serial", "newer", "large"]);
+    net.pass(1);
+    net.operate(0, put("newer", "v", Level::All));
     net.pass(20);
-    assert_eq!(
-        write(&mut net, &["serial", "ahead", "large"]),
-        [Skipped, Skipped, Written]
-    );
+    let request = send(&mut net, slow);
+    assert_eq!(results(&net, request), [Skipped, Skipped, Written]);
+}
+
+#[test]
+fn a_write_that_meets_a_higher_stamp_says_so_to_new_clients() {
+    for (version, told) in [
+        (Version(4), Written),
+        (Version::NEWEST, BatchResult::Superseded),
+    ] {
+        let mut net = upgraded(3);
+        let slow = puts(&net, &["k"]);
+        net.pass(1);
+        net.operate(0, put("k", "v", Level::All));
+        let request = net.send_as(version, 0, ClientRequest::Batch(slow));
+        net.run();
+        assert_eq!(results(&net, request), [told]);
+    }
 }
 
 #[test]

@@ -35,6 +35,7 @@ mod memory;
 mod moving;
 mod net;
 mod old_evidence;
+mod order;
 mod plain;
 mod promises;
 mod reclaiming;

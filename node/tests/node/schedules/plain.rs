@@ -49,13 +49,13 @@ fn a_late_first_attempt_does_not_overwrite_what_came_after_the_second() {
     );
 }
 
-/// The key held a plain write from a fast clock when it turned serial. The ids of later writes are
-/// below that of this write.
+/// The key held a plain write when it turned serial. The id of a later write is below that one's.
 #[test]
 fn a_write_with_an_id_that_a_key_may_have_forgotten_is_told_to_generate_a_later_one() {
     let mut net = Net::new(5);
     let (replicas, stranger) = (net.replicas("k"), net.stranger("k"));
-    net.skew[replicas[0]] = 400;
+    let op_id = Stamp::new(net.wall(), 0, 7);
+    net.pass(400);
     assert_eq!(
         net.operate(replicas[0], put("k", "X", Level::Quorum))
             .status,
@@ -65,7 +65,11 @@ fn a_write_with_an_id_that_a_key_may_have_forgotten_is_told_to_generate_a_later_
         net.operate(replicas[0], swap("k", "X", "S")).status,
         Status::Ok
     );
-    let refused = net.operate(stranger, put("k", "Y", Level::Quorum));
+    let slow = Operation {
+        op_id,
+        ..put("k", "Y", Level::Quorum)
+    };
+    let refused = net.operate(stranger, slow);
     assert_eq!(refused.status, Status::Redraw, "{}", refused.message);
     let again = Operation {
         seen: refused.seen,
@@ -78,22 +82,24 @@ fn a_write_with_an_id_that_a_key_may_have_forgotten_is_told_to_generate_a_later_
     );
 }
 
-/// A client reads through a node whose clock is ahead, and then through one whose clock is behind.
+/// A client reads through one node, and then through another whose clock is behind.
 #[test]
 fn a_value_that_was_seen_to_have_expired_does_not_come_back() {
     for level in [Level::Quorum, Level::One] {
         let mut net = Net::new(5);
         let (ahead, behind) = (0, 1);
-        // The nodes compare their clocks once more before these go wrong.
+        // The nodes compare their clocks once more before one of them is paused.
         net.pass(10);
-        (net.skew[ahead], net.skew[behind]) = (200, -200);
-        net.pass(10);
+        net.missed.insert(behind, 200);
+        net.pass(200);
         assert_eq!(
             net.operate(2, put_for("k", "short", 300, Level::All))
                 .status,
             Status::Ok
         );
-        net.pass(150);
+        net.pass(350);
+        let unaware = net.operate(behind, read("k", level));
+        assert_eq!(unaware.status, Status::Ok);
         let gone = net.operate(ahead, read("k", level));
         assert_eq!(gone.status, Status::NotFound);
         let again = Operation {

@@ -182,6 +182,10 @@ impl World {
     pub(super) fn invoke(&mut self, asked: Asked, node: usize) -> usize {
         let op_id = match asked {
             Asked::Outcome { of } => self.operations[of].op_id,
+            Asked::Write { plain: false, .. } if self.has_slow_ids => {
+                let id = self.draw(node);
+                Stamp::from_hlc(id.hlc() - (2_000 << 16), id.origin() + 100)
+            }
             _ => self.draw(node),
         };
         if matches!(asked, Asked::Write { plain: true, .. }) {
@@ -221,7 +225,9 @@ impl World {
         };
         let width = Duration::from_millis(self.random.pick(widths));
         let state = &mut self.operations[operation];
-        let tried = state.attempts > 0;
+        let is_chosen =
+            self.has_slow_ids && matches!(state.asked, Asked::Write { plain: false, .. });
+        let tried = state.attempts > 0 || is_chosen;
         state.attempts += 1;
         self.counts.retried += u64::from(tried);
         let deadline = match &state.asked {
@@ -317,7 +323,7 @@ impl World {
             return self.attempt(client, operation, node);
         }
         self.clients[client].waits_for = None;
-        let sent = sent || state.attempts > 1;
+        let sent = sent || state.attempts > 1 || self.has_slow_ids;
         state.status = if sent { Status::Unknown } else { Status::Void };
         if sent {
             self.counts.unknown += 1

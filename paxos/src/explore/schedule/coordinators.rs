@@ -115,6 +115,11 @@ impl World {
             action,
             op_id: operation.op_id,
             tried,
+            plain: match operation.asked {
+                Asked::Write { plain: false, .. } => crate::Plain::Never,
+                _ if attempt.is_multiple_of(3) => crate::Plain::Acknowledged,
+                _ => crate::Plain::Stored,
+            },
             need: if self.needs_all(attempt) {
                 usize::MAX
             } else {

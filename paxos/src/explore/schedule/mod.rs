@@ -33,6 +33,8 @@ pub(super) const FAST: u64 = 1 << 31;
 pub(super) const RENEWALS: u64 = 1 << 30;
 /// Seeds with this bit have [`Focus::Future`].
 pub(super) const FUTURE: u64 = 1 << 29;
+/// In seeds with this bit, serial writes have idempotency keys from a slow clock.
+pub(super) const SLOW: u64 = 1 << 28;
 /// The node whose clock is a day ahead there.
 const WRONG_NODE: usize = 3;
 /// How much more often a machine's timer fires than an attempt ends.
@@ -183,6 +185,7 @@ struct World {
     next_value: i64,
     focus: Focus,
     has_fast_rounds: bool,
+    has_slow_ids: bool,
     expiring: bool,
     with_queries: bool,
     counts: Counts,
@@ -208,6 +211,7 @@ impl World {
             _ if seed >= CONTESTS => Focus::Contest,
             _ if seed & RENEWALS != 0 => Focus::Renewals,
             _ if seed & FUTURE != 0 => Focus::Future,
+            _ if seed & SLOW != 0 => [Focus::Broad, Focus::Retries][seed as usize / 2 % 2],
             4 => Focus::Meeting,
             5 => Focus::Retries,
             6 => Focus::Duels,
@@ -315,6 +319,7 @@ impl World {
             3
         };
         let plain_writer = focus == Focus::Renewals
+            || seed & SLOW != 0
             || matches!(focus, Focus::Broad | Focus::Future) && random.percent(40);
         let client = |random: &mut Random, writes_plainly| Client {
             left: if focus == Focus::Duels {
@@ -357,6 +362,7 @@ impl World {
             next_value: 100,
             focus,
             has_fast_rounds: seed & FAST != 0,
+            has_slow_ids: seed & SLOW != 0,
             expiring,
             with_queries,
             counts: Counts::default(),

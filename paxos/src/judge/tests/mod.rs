@@ -134,6 +134,7 @@ fn check(action: &Action, current: &RecordView, given: Given, want: Judgement) {
         action,
         op_id: at(OP),
         tried,
+        plain: Plain::Stored,
         current,
         lineage: &Lineage::of(current).expect("whole"),
         wants_current: false,

@@ -39,6 +39,7 @@ impl Script {
             tried: false,
             need: 0,
             wants_current: false,
+            plain: crate::Plain::Stored,
         };
         Self {
             proposer: Proposer::new(config, Quorums::majority(3), 7),

@@ -184,6 +184,7 @@ enums! {
         2 => Skipped,
         3 => Tried,
         4 => Unknown,
+        5 => Superseded,
     }
     KeyRequest { 0 => Head, 1 => Value, 2 => Write { op_id, value, ttl_millis }, }
     KeyReply[Batch::MAX_KEYS] {

@@ -462,6 +462,7 @@ fn propose(
     };
     let seed = subject.hlc() ^ now.0;
     let attempt = dunlin_paxos::Attempt {
+        plain: dunlin_paxos::Plain::Stored,
         action: attempt.action(),
         op_id: subject,
         tried,

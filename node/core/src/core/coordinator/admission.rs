@@ -10,6 +10,7 @@ use dunlin_protocol::{
 };
 use dunlin_protocol::{Consistency, Version};
 
+use super::ordering::{due_at, horizon};
 use super::quotas::least_value_len;
 use super::selection::serial_is_off;
 use super::{Context, Coordinator, Request, Requester, cells, transactions};
@@ -92,17 +93,26 @@ impl Coordinator {
             return Err(Outcome::because(Status::InvalidLevel, message));
         }
         if operation.keyspace.is_chunks() {
-            check_chunk(operation, level, replicas, topology.partitioning)?;
+            let takes_any = cx.has_version(Version::PLAIN_WRITES);
+            let is_enough = takes_any || level.is_quorum(replicas);
+            check_chunk(operation, level, is_enough, topology.partitioning)?;
             self.check_chunked_len(keyspace, least_value_len(operation).unwrap_or(0), cx)?;
         }
         self.observe(operation.seen, cx)?;
         let brought = operation.op_id;
         self.check_op_id(operation, cx)?;
         self.observe(brought, cx)?;
+        let timeout = timeout_of(operation);
+        let is_late = |due| operation.action.is_write() && due > cx.now.tick + timeout / 2;
+        if due_at(operation.op_id, cx).is_some_and(is_late)
+            || request.removes.is_some_and(|it| it.wall() > horizon(cx))
+        {
+            return Err(ahead_of_time());
+        }
         if is_serial_off && operation.is_foreign {
             make_plain(operation);
         }
-        Ok(timeout_of(operation))
+        Ok(timeout)
     }
 
     /// Checks an operation that another node has admitted and handed over. Returns its timeout.
@@ -152,13 +162,16 @@ impl Coordinator {
         Err(Outcome::because(Status::OpExpired, message))
     }
 
-    /// Merges a client's stamp into the clock. Refuses one that is so far ahead that this node
-    /// could not generate stamps after it.
+    /// Merges a client's stamp into the clock, unless that would put the clock ahead of the time.
+    /// Refuses one that is so far ahead that this node could not generate stamps after it.
     fn observe(&self, stamp: Stamp, cx: &mut Context<'_>) -> Result<(), Outcome> {
         let wall = cx.now.wall;
         if stamp.wall() > self.times.latest_accepted(wall) {
             let message = "the request carries a timestamp too far ahead of this node's clock";
             return Err(Outcome::because(Status::ClockSkew, message));
+        }
+        if stamp.wall() > horizon(cx) {
+            return Ok(());
         }
         cx.clock
             .observe(stamp, wall)
@@ -269,6 +282,8 @@ impl Coordinator {
         }
         if needs_id && !operation.action.is_write() {
             operation.op_id = self.new_read_id(operation.seen, cx)?;
+        } else if needs_id && operation.seen.wall() > horizon(cx) {
+            return Err(ahead_of_time());
         } else if needs_id {
             let generated = cx.clock.draw(wall);
             operation.op_id =
@@ -286,10 +301,12 @@ impl Coordinator {
         // in the future, but only wait until its time has come.
         let is_chosen = operation.is_foreign || operation.action == Action::Outcome;
         if is_chosen && at > newest {
-            let message = "the operation id lies ahead of the cluster's time";
-            return Err(Outcome::because(Status::ClockSkew, message));
+            return Err(ahead_of_time());
         }
-        let near = at >= wall.minus(self.times.redraw_window) && at <= newest;
+        // P4 takes a UUID for the id of a write that never was plain.
+        let near = at >= wall.minus(self.times.redraw_window)
+            && at <= newest.max(operation.seen.wall() + self.times.redraw_window)
+            && !operation.op_id.is_uuid();
         if !needs_id && !operation.tried && operation.action != Action::Outcome && !near {
             Mark::IdNotNear.meet();
             return Err(Outcome::because(
@@ -299,6 +316,12 @@ impl Coordinator {
         }
         Ok(())
     }
+}
+
+/// The refusal of a request whose time has not come yet.
+fn ahead_of_time() -> Outcome {
+    let message = "the request has an id or a version that lies ahead of the cluster's time";
+    Outcome::because(Status::ClockSkew, message)
 }
 
 /// Refuses a client's operation if its class is overloaded.
@@ -428,12 +451,12 @@ fn timeout_of(operation: &Operation) -> Duration {
     Duration::from_millis(u64::from(operation.timeout_millis)).min(LONGEST_TIMEOUT)
 }
 
-/// Checks an operation on a chunk of a large value. Clients only store and read chunks: a quorum
-/// has to hold them before a manifest can be written, and the nodes themselves remove them.
+/// Checks an operation on a chunk of a large value. Clients only store and read chunks, and the
+/// nodes themselves remove them. `is_enough` says whether the cluster stores chunks at this level.
 fn check_chunk(
     operation: &Operation,
     level: Level,
-    replicas: usize,
+    is_enough: bool,
     partitioning: Partitioning,
 ) -> Result<(), Outcome> {
     let refuse = |message: &str| Err(Outcome::because(Status::InvalidArgument, message));
@@ -459,10 +482,12 @@ fn check_chunk(
             && attributes.is_empty()
             && !operation.is_foreign
             && level != Level::Serial
-            && level.is_quorum(replicas) =>
+            && is_enough =>
         {
             Ok(())
         }
-        _ => refuse("a chunk is only stored, at a quorum or above, or read at level `one`"),
+        _ => refuse(
+            "a chunk is only stored, or read at level `one`. Below a quorum, storing it needs `dunlin upgrade finish`",
+        ),
     }
 }

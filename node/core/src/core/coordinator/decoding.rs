@@ -3,7 +3,8 @@
 use dunlin_membership::Placement;
 use dunlin_protocol::message::ScanRequest;
 use dunlin_protocol::{
-    Action, Consistency, KeyspaceId, Level, Operation, RequestOptions, Terms, Tick,
+    Action, Condition, Consistency, KeyspaceId, Level, Mutation, Operation, RequestOptions, Stamp,
+    Terms, Tick, Version,
 };
 
 /// An operation as the coordinator runs it.
@@ -15,14 +16,19 @@ pub(crate) struct Request {
     pub(crate) fresh: Option<Tick>,
     /// Whether it is a write that its client cannot retry, because it came without an id.
     pub(crate) lacks_id: bool,
+    /// Whether it came with a UUID, whose time is that of the application's clock.
+    pub(crate) has_uuid: bool,
+    /// The version of a field that a delete removes. Later versions stay (docs/protocol.md 2.14).
+    pub(crate) removes: Option<Stamp>,
 }
 
 impl Request {
     pub(crate) fn decode(
-        operation: Operation,
+        mut operation: Operation,
         terms: Option<Terms>,
         placement: &Placement,
     ) -> Self {
+        let removes = take_removed(&mut operation, placement);
         let Operation {
             keyspace, level, ..
         } = operation;
@@ -33,11 +39,32 @@ impl Request {
             lacks_id: operation.op_id.is_zero()
                 && operation.action.is_write()
                 && !keyspace.is_chunks(),
+            has_uuid: operation.is_foreign && operation.op_id.is_uuid(),
+            removes,
             options,
             operation,
             fresh: None,
         }
     }
+}
+
+/// Takes the version out of a delete in a merging keyspace. It travels as a condition that is listed
+/// twice, which older nodes refuse.
+fn take_removed(operation: &mut Operation, placement: &Placement) -> Option<Stamp> {
+    if let Action::Write {
+        conditions,
+        mutation: Mutation::Delete,
+    } = &mut operation.action
+        && let [Condition::Version(version), Condition::Version(again)] = conditions[..]
+        && version == again
+        && let Some(extension) = placement.extension()
+        && extension.version >= Version::PLAIN_WRITES
+        && extension.merging.contains(&operation.keyspace)
+    {
+        conditions.clear();
+        return Some(version);
+    }
+    None
 }
 
 pub(super) fn decode_scan(

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use dunlin_protocol::message::{PeerReplyBody, PeerRequest, ReplyBody};
+use dunlin_protocol::phrase::SUPERSEDED;
 use dunlin_protocol::register::{RegisterReply, RegisterRequest};
 use dunlin_protocol::{
     Action, Answer, Canary, ChunkKey, KeyspaceId, Millis, NodeId, Operation, Outcome, Stamp, Status,
@@ -13,6 +14,7 @@ use dunlin_quorum::{ReadEnding, WriteEnding};
 use super::flight::{Flight, Requester};
 use super::load::served;
 use super::machine::{Ending, Machine, Step};
+use super::ordering::reports;
 use super::requests::replica_of;
 use super::serial::is_answer;
 use super::spans::sender_of;
@@ -170,6 +172,14 @@ impl Coordinator {
         if flight.answered && flight.deadline <= cx.now.tick {
             return self.remove_flight(number, cx);
         }
+        if flight.deadline <= cx.now.tick {
+            // Nobody was told of a success, so the requests would only delay later ones.
+            for node in &flight.requests.list.nodes {
+                if let Some(id) = flight.requests.outstanding_at(*node) {
+                    cx.out.abandon(*node, id.0);
+                }
+            }
+        }
         let timeout = reply::timeout(flight.operation.action.is_write());
         match &mut flight.machine {
             Machine::Checking { until } if *until <= cx.now.tick => self.begin(number, cx),
@@ -223,6 +233,8 @@ impl Coordinator {
             }
             Ending::Write(WriteEnding::GoSerial { tried }) => {
                 flight.is_restarted |= tried;
+                flight.serial.is_unacknowledged =
+                    matches!(&flight.machine, Machine::Write(it) if it.is_unacknowledged());
                 let tried = tried || flight.operation.tried;
                 self.start_serial(number, tried, cx);
             }
@@ -243,7 +255,12 @@ impl Coordinator {
                 self.answer(number, Outcome::because(Status::OutcomeUnknown, why), cx);
             }
             Ending::Write(ending) => {
-                let outcome = reply::of_write(ending);
+                let mut outcome = reply::of_write(ending);
+                let is_superseded =
+                    matches!(&flight.machine, Machine::Write(it) if it.is_superseded());
+                if outcome.status == Status::Ok && reports(is_superseded) {
+                    outcome.message = SUPERSEDED.to_owned();
+                }
                 self.answer_or_retry(number, outcome, cx);
             }
             Ending::Read(ending) => {

@@ -36,6 +36,9 @@ pub(super) struct Flight {
     pub(super) operation: Operation,
     pub(super) options: RequestOptions,
     pub(super) selection: Selection,
+    /// As in [`Request`](super::Request).
+    pub(super) has_uuid: bool,
+    pub(super) removes: Option<Stamp>,
     pub(super) requests: Requests,
     pub(super) machine: Machine,
     /// The other reads of its round, as long as it leads one.
@@ -72,6 +75,8 @@ pub(super) struct SerialNotes {
     pub(super) is_from_region: bool,
     /// Whether the replicas could not store its proposal, so that it has read without one.
     pub(super) is_read_only: bool,
+    /// Whether all replicas have refused its plain write, and none has confirmed another copy.
+    pub(super) is_unacknowledged: bool,
     /// Whether its time ran out while a transaction had claimed the key.
     pub(super) is_blocked: bool,
     /// The versions that proposals here gave it, each with its sum or length.

@@ -3,18 +3,17 @@
 
 use std::time::Duration;
 
-use dunlin_protocol::register::Register;
 use dunlin_protocol::{
-    KeyspaceId, Level, Mark, Millis, Outcome, PartitionId, PreferenceList, ReplicaSet, Stamp,
-    Status, Tick,
+    KeyspaceId, Level, Outcome, PartitionId, PreferenceList, ReplicaSet, Status, Tick,
 };
-use dunlin_storage::{Found, KeyRef, Place, ReadError};
+use dunlin_storage::Found;
 
 use crate::core::replica::Work;
 
 use super::admission::no_keyspace;
 use super::flight::{Flight, Requester, SerialNotes};
-use super::machine::{Machine, is_serial, plain_machine};
+use super::machine::{Machine, plain_machine};
+use super::ordering::{Cold, superseded_before};
 use super::requests::Requests;
 use super::rounds::is_shared;
 use super::selection::Selection;
@@ -22,9 +21,6 @@ use super::{Context, Coordinator, Owner, Request, Route};
 
 /// How long a plain write waits for this node's disk before it is sent anyway.
 pub(super) const CHECK_TIMEOUT: Duration = Duration::from_millis(20);
-
-/// A version that was stored within this time may be concurrent with a write that arrives now.
-const CONCURRENT: Duration = Duration::from_millis(10);
 
 /// The backoff between the attempts that a coordinator makes for its client. It doubles.
 const FIRST_BACKOFF: Duration = Duration::from_millis(25);
@@ -66,11 +62,10 @@ impl Coordinator {
             Err(refused) => return self.deliver(requester, refused, cx),
         };
         let number = cx.dispatch.allocate(Owner::Operation);
-        let (operation, requests) = (&flight.operation, &flight.requests);
-        let is_shared = is_shared(requester, operation);
-        let tried = operation.tried;
-        let machine = match self.superseded_before(&flight, None, cx) {
-            Ok(Some(newer)) => return self.deliver(requester, superseded(newer), cx),
+        let is_shared = is_shared(requester, &flight.operation);
+        let tried = flight.operation.tried;
+        let machine = match superseded_before(&flight, None, cx) {
+            Ok(Some(refusal)) => return self.deliver(requester, refusal, cx),
             Ok(None) if flight.settles() || is_shared => None,
             // If this node's disk is slow or hangs, the other replicas may still take the write.
             Err(Cold)
@@ -82,9 +77,8 @@ impl Coordinator {
                 })
             }
             Ok(None) | Err(Cold) => plain_machine(
-                operation,
-                &flight.selection,
-                &requests.list,
+                &flight,
+                &flight.requests.list,
                 deadline,
                 tried && !flight.is_clean_retry(cx),
                 cx,
@@ -111,6 +105,8 @@ impl Coordinator {
             options,
             fresh,
             lacks_id,
+            has_uuid,
+            removes,
         } = request;
         let (keyspace, key) = (operation.keyspace, operation.key.clone());
         let partition = cx.placement.partition_of(keyspace, &key);
@@ -126,6 +122,8 @@ impl Coordinator {
             operation,
             options,
             selection,
+            has_uuid,
+            removes,
             serial: SerialNotes::default(),
             requests,
             machine: Machine::Checking { until: deadline },
@@ -174,11 +172,11 @@ impl Coordinator {
             return;
         }
         let superseded_by = match &found {
-            Some(_) => self.superseded_before(flight, found.as_ref(), cx),
+            Some(_) => superseded_before(flight, found.as_ref(), cx),
             None => Ok(None),
         };
         match superseded_by {
-            Ok(Some(newer)) => self.answer(number, superseded(newer), cx),
+            Ok(Some(refusal)) => self.answer(number, refusal, cx),
             Ok(None) => self.begin(number, cx),
             // A memtable was frozen meanwhile, so the key may have moved.
             Err(Cold) => {
@@ -197,14 +195,7 @@ impl Coordinator {
         };
         let list = &flight.requests.list;
         let tried = flight.operation.tried;
-        let machine = plain_machine(
-            &flight.operation,
-            &flight.selection,
-            list,
-            flight.deadline,
-            tried,
-            cx,
-        );
+        let machine = plain_machine(flight, list, flight.deadline, tried, cx);
         self.start_machine(number, machine, tried, cx);
     }
 
@@ -247,8 +238,7 @@ impl Coordinator {
             flight.selection = Selection::at(Level::All);
             // A replica that hangs must leave time for the next quorum.
             let until = cx.now.tick + flight.deadline.since(cx.now.tick) / 3;
-            let (operation, selection) = (&flight.operation, &flight.selection);
-            let machine = plain_machine(operation, selection, list, until, false, cx);
+            let machine = plain_machine(flight, list, until, false, cx);
             self.start_machine(number, machine, false, cx);
         } else {
             flight.selection = Selection::fallback(flight.operation.keyspace, cx);
@@ -256,52 +246,6 @@ impl Coordinator {
             flight.machine = Machine::Checking { until };
         }
     }
-
-    /// Returns the stamp of a version that beats this plain write although it was stored before the
-    /// write began.
-    ///
-    /// That happens if the clock behind the operation id is slow, or if the version came from a
-    /// fast one. Without this check the client would hear that its write was stored, and nobody
-    /// would ever see it. As nothing was sent yet, the client can generate a later id. A version
-    /// that was stored a moment ago may be concurrent, and the stamps decide.
-    ///
-    /// `found` is what the disk has of the key, if it was read. Returns [`Cold`] if it has to be
-    /// read first.
-    fn superseded_before(
-        &self,
-        flight: &Flight,
-        found: Option<&Found>,
-        cx: &Context<'_>,
-    ) -> Result<Option<Stamp>, Cold> {
-        let (operation, requests) = (&flight.operation, &flight.requests);
-        let is_plain = operation.action.is_write()
-            && !is_serial(operation, &flight.selection)
-            && !operation.tried;
-        if !is_plain || requests.list.number_of(self.me).is_none() {
-            return Ok(None);
-        }
-        let key = KeyRef {
-            partition: requests.partition,
-            keyspace: operation.keyspace,
-            key: operation.key.as_bytes(),
-        };
-        let register = match cx.replica.store.try_entry(key, found) {
-            Ok(entry) => entry.register,
-            Err(ReadError::WouldBlock) => return Err(Cold),
-            // The write itself will report what cannot be read.
-            Err(_) => return Ok(None),
-        };
-        // No new id can beat a future stamp.
-        let newer = superseding(&register, operation.op_id, cx.now.wall);
-        Ok(newer.filter(|it| it.wall() <= cx.now.wall + self.times.max_clock_skew))
-    }
-}
-
-/// Returns the stamp of a plain record that beats a write, and is too old to be concurrent.
-pub(super) fn superseding(register: &Register<Place>, op_id: Stamp, wall: Millis) -> Option<Stamp> {
-    let newest = register.head().stamp;
-    let predates_write = register.stored_at + CONCURRENT < wall;
-    (newest > op_id && register.ballot.is_zero() && predates_write).then_some(newest)
 }
 
 /// Returns the replicas that an operation goes to. A chunk is fetched from one of them.
@@ -316,21 +260,6 @@ pub(super) fn list_for(
         Requester::Job(_, Route::Only(from)) => list.only(from),
         _ => list.clone(),
     })
-}
-
-/// The error for a key that has to be looked up on the disk first.
-struct Cold;
-
-fn superseded(newer: Stamp) -> Outcome {
-    Mark::WriteSuperseded.meet();
-    let outcome = Outcome::because(
-        Status::Redraw,
-        "a later version was stored before this write began",
-    );
-    Outcome {
-        seen: newer,
-        ..outcome
-    }
 }
 
 /// The read that looks for a later version of an operation's key.

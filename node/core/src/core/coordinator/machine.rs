@@ -1,5 +1,7 @@
 //! [`Machine`]: the state machine that carries out one operation, whichever kind it is.
 
+use std::time::Duration;
+
 use crate::core::coordinator::selection::{Selection, plan_read};
 use dunlin_protocol::register::RegisterRequest;
 use dunlin_protocol::{
@@ -8,12 +10,15 @@ use dunlin_protocol::{
 use dunlin_quorum::{Read, ReadEnding, Write, WriteEnding};
 
 use super::Context;
+use super::flight::Flight;
+use super::ordering::due_at;
 use super::serial::HandOver;
 
 /// The machine of one operation, or what it waits for before it has one.
 pub(super) enum Machine {
     /// Waits until the disk has told whether a later version of its key is stored
-    /// (`superseded_before`), but not longer than this. A retry also waits here.
+    /// (`superseded_before`), but not longer than this. A retry also waits here, and so does an
+    /// operation whose id is ahead.
     Checking {
         until: Tick,
     },
@@ -117,13 +122,13 @@ pub(super) fn is_serial(operation: &Operation, selection: &Selection) -> bool {
 /// Creates the machine of a plain read or write. `tried` says whether the same write may have been
 /// sent before. Returns `None` if the operation takes the serial path.
 pub(super) fn plain_machine(
-    operation: &Operation,
-    selection: &Selection,
+    flight: &Flight,
     list: &PreferenceList,
     deadline: Tick,
     tried: bool,
     cx: &Context<'_>,
 ) -> Option<Machine> {
+    let (operation, selection) = (&flight.operation, &flight.selection);
     if is_serial(operation, selection) {
         return None;
     }
@@ -132,7 +137,17 @@ pub(super) fn plain_machine(
     let longest_wait = deadline.since(cx.now.tick) / 4;
     match &operation.action {
         Action::Write { mutation, .. } => {
-            let record = plain_record(operation.op_id, mutation)?;
+            if let Some(until) = due_at(operation.op_id, cx) {
+                return Some(Machine::Checking { until });
+            }
+            let stamp = flight.removes.map_or(operation.op_id, just_above);
+            let mut record = plain_record(stamp, mutation)?;
+            if record.expires_at.is_some() && !cx.peers.held_back.is_zero() {
+                // It must not expire early when the time catches up. Whole seconds make nodes agree.
+                let seconds = cx.peers.held_back.as_secs() + 1;
+                record.expires_at =
+                    (record.expires_at + Duration::from_secs(seconds)).min(Millis::MAX);
+            }
             let mut write = Write::new(target, record, tried)
                 .with_patience(cx.peers.write_timeout(list).min(longest_wait));
             write.start();
@@ -158,6 +173,17 @@ pub(super) fn plain_machine(
         }
         Action::Outcome => None,
     }
+}
+
+/// Returns the stamp of a tombstone that removes this version and no later one. It skips the
+/// origins of nodes, which may have made a record with the same time.
+fn just_above(version: Stamp) -> Stamp {
+    let step = if version.origin() >> 32 == 0 {
+        1 << 32
+    } else {
+        1
+    };
+    Stamp::from_bits(version.to_bits().saturating_add(step))
 }
 
 /// The record that a plain write stores. Returns `None` for a change of what is there, which is

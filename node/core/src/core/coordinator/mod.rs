@@ -19,6 +19,7 @@ mod launch;
 mod load;
 mod machine;
 mod moving;
+mod ordering;
 mod own;
 mod quotas;
 mod reply;

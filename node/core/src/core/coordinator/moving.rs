@@ -117,14 +117,7 @@ impl Coordinator {
             flight.machine,
             Machine::Write(_) | Machine::Read(_) | Machine::Sharing(_)
         );
-        let machine = plain_machine(
-            &flight.operation,
-            &flight.selection,
-            &list,
-            flight.deadline,
-            tried,
-            cx,
-        );
+        let machine = plain_machine(flight, &list, flight.deadline, tried, cx);
         flight.requests = flight.requests.moved_to(list);
         flight.handed_to = ReplicaSet::EMPTY;
         flight.serial.is_read_only = false;

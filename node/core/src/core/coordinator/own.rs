@@ -113,5 +113,7 @@ pub(super) fn own_request(
         options,
         fresh: None,
         lacks_id: false,
+        has_uuid: false,
+        removes: None,
     }
 }

@@ -5,7 +5,7 @@ use dunlin_protocol::message::{ClientReply, PeerReply, PeerReplyBody, ReplyBody}
 use dunlin_protocol::register::RecordView;
 use dunlin_protocol::{
     Action, Content, Counts, Failure, KeyspaceId, Millis, Operation, Outcome, Status, Tick,
-    WHOLE_LEN, transaction,
+    Version, WHOLE_LEN, transaction,
 };
 use dunlin_quorum::{ReadEnding, WriteEnding};
 
@@ -22,6 +22,8 @@ pub(crate) struct Caller {
     pub(crate) to: ReplyTo,
     /// When the request arrived.
     pub(crate) since: Tick,
+    /// The version that the client speaks.
+    pub(crate) version: Version,
     /// As what the request is counted.
     pub(crate) kind: RequestKind,
     /// What it holds of the concurrency limit.

@@ -1,6 +1,7 @@
 //! The steps of gossip that serve the timekeeper.
 
-use dunlin_protocol::{Millis, NodeId, Now};
+use dunlin_protocol::message::PeerRequest;
+use dunlin_protocol::{Millis, NodeId, Now, Version};
 
 use super::Gossip;
 use crate::core::outbox::Outbox;
@@ -29,6 +30,19 @@ impl Gossip {
         let region = (near.len() < clocks.len()).then_some(near);
         clocks.push(self.me);
         self.timekeeper.set_members(clocks, region);
+        let extension = self.placement().extension();
+        if extension.is_some_and(|it| it.version >= Version::PLAIN_WRITES) {
+            self.timekeeper.allow_holding_back();
+        }
+    }
+
+    /// Keeps the nodes of a region that has restarted alone at one time.
+    pub(super) fn ask_for_passed_time(&mut self, now: Now, out: &mut dyn Outbox) {
+        if self.timekeeper.may_hold_back() {
+            for node in self.other_clocks() {
+                self.polls.send(node, &PeerRequest::Time, now.tick, out);
+            }
+        }
     }
 
     /// Records how far a peer has reserved its clock.

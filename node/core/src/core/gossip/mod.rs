@@ -286,6 +286,7 @@ impl Gossip {
                 self.ask(peer, now, out);
             }
             self.ask_newcomers(now, peers, out);
+            self.ask_for_passed_time(now, out);
         }
         self.flush(now, peers, out);
     }
@@ -361,6 +362,9 @@ impl Gossip {
             peers.agreeing_clocks.insert(from);
         } else {
             peers.agreeing_clocks.remove(&from);
+        }
+        if let PeerReplyBody::Time(passed) = reply.body {
+            self.timekeeper.hear_passed_time(passed);
         }
         if let PeerReplyBody::Topology { topology, sizes } = &reply.body {
             peers.set_sizes(from, sizes.clone(), self.placement().topology());

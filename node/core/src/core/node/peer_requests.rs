@@ -2,7 +2,7 @@
 
 use dunlin_protocol::message::{PeerReply, PeerReplyBody, PeerRequest, RepairRequest};
 use dunlin_protocol::register::RegisterRequest;
-use dunlin_protocol::{Epoch, KeyspaceId, NodeId, Now, Operation, Outcome, Status, Terms};
+use dunlin_protocol::{Epoch, KeyspaceId, Millis, NodeId, Now, Operation, Outcome, Status, Terms};
 
 use super::Node;
 use crate::core::coordinator::Request;
@@ -124,6 +124,10 @@ impl Node {
                 Some((asker, PeerReplyBody::Outage(asked_at, report)))
             }
             PeerRequest::Ping => Some((asker, PeerReplyBody::Pong)),
+            PeerRequest::Time => {
+                let passed = self.gossip.timekeeper.passed_time(now.tick);
+                Some((asker, PeerReplyBody::Time(passed.unwrap_or(Millis::NONE))))
+            }
             PeerRequest::Change(change) => {
                 self.with_jobs(judging, out, |jobs, cx| {
                     jobs.topology.want_change(change, None, cx)

@@ -99,6 +99,7 @@ impl Node {
             admitted: None,
             is_interactive,
             former,
+            version,
             to,
             since: now.tick,
             kind: kind.expect("requests for keys have a kind"),

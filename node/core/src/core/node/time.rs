@@ -113,6 +113,7 @@ impl Node {
             keeper.proven_time()
         };
         self.peers.overtaken_at = keeper.overtaken_at();
+        (self.peers.peak_time, self.peers.held_back) = (keeper.peak(), keeper.held_back(now));
     }
 
     /// Takes the wall clock for right. The outcome's number says by how many milliseconds it was
@@ -129,8 +130,18 @@ impl Node {
 
     /// Explains the traces of a wrong time on a node that is ready. The text may be empty.
     pub(super) fn clock_remarks(&self, now: Now) -> String {
-        let remarks = self.long_gap().into_iter().chain(self.future_stamps(now));
-        Vec::from_iter(remarks).join(". Besides, ")
+        let remarks = [self.long_gap(), self.held_time(), self.future_stamps(now)];
+        Vec::from_iter(remarks.into_iter().flatten()).join(". Besides, ")
+    }
+
+    /// Explains a time that is held back.
+    fn held_time(&self) -> Option<String> {
+        let behind = Some(self.peers.held_back).filter(|it| *it > self.times.max_clock_skew)?;
+        Some(format!(
+            "its region has restarted without a majority, and runs {} behind its clocks until it \
+             reaches one. Only if the clocks are right, run `dunlin clock accept`",
+            roughly(behind)
+        ))
     }
 
     /// Explains the stored stamps and ballots that lie in the future. Only the log names their

@@ -24,11 +24,13 @@ impl Replica {
     ) -> Result<Updated<R>, WriteError> {
         let record_in = |it: &Register<Place>| it.record.map(|held| (it.ballot, held.head.stamp));
         let (mut before, mut change, mut dropped) = (None, None, None);
+        let latest = stored_at + self.times.max_clock_skew;
         let rule = |register: &Register<Place>| {
             let decided = rule(register);
             (before, change) = (record_in(register), decided.1);
             dropped = matches!(change, Some(Change::Forget)).then(|| register.head());
             (self.reclaimer.collector).note_change(unit, key, register, change);
+            self.replaced.note(unit.partition, register, change, latest);
             decided
         };
         let updated =
@@ -70,6 +72,7 @@ impl Replica {
         let rule = &mut |at: usize, register: &Register<Place>| {
             let ((unit, key), change) = (keys[at], rule(at, register));
             (self.reclaimer.collector).note_change(unit, key, register, change);
+            (self.replaced).note(unit.partition, register, change, stored_at);
             changed[at] = change.is_some();
             changed[at]
         };

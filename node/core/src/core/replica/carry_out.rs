@@ -217,7 +217,10 @@ impl Replica {
             }
             (Err(error), _) => return Err(refuse(error.status(), error.to_string()).into()),
         };
-        let (entry, reply) = (&updated.entry, updated.reply);
+        let (entry, mut reply) = (&updated.entry, updated.reply);
+        if let RegisterReply::Refused { seen } = &mut reply {
+            *seen = (self.replaced).highest_confirmed(call.partition, &entry.register);
+        }
         if replaces {
             self.engine().clear_damaged_chunk(self.store.stored(key));
         }

@@ -30,6 +30,7 @@ mod pendings;
 mod reading;
 mod reclaimer;
 mod repairs;
+mod replaced;
 mod reply_queue;
 mod serial_expiries;
 mod store;
@@ -76,6 +77,7 @@ use inventory::Inventory;
 pub(crate) use parked::{Parked, ParkedCalls};
 use pendings::Pendings;
 use reclaimer::Reclaimer;
+use replaced::Replaced;
 use reply_queue::{ReplyQueue, log_failed};
 pub(crate) use store::Store;
 use watchers::Watchers;
@@ -111,6 +113,7 @@ pub(crate) struct Replica {
     pub(crate) inventory: Inventory,
     pub(crate) pendings: Pendings,
     pub(crate) future: FutureKeys,
+    pub(crate) replaced: Replaced,
     commits: Option<DeferredCommits>,
     pub(crate) watchers: Watchers,
     /// The drops that were carried out, if a simulation records them.
@@ -183,6 +186,7 @@ impl Replica {
             pendings: Pendings::default(),
             watchers: Watchers::default(),
             future: FutureKeys::default(),
+            replaced: Replaced::new(reserve),
             commits: None,
             drops: None,
             tick: Tick::default(),
@@ -251,6 +255,7 @@ impl Replica {
             PeerRequest::Topology { .. }
             | PeerRequest::Found { .. }
             | PeerRequest::Ping
+            | PeerRequest::Time
             | PeerRequest::Outage(_)
             | PeerRequest::Commits(_)
             | PeerRequest::Change(_)

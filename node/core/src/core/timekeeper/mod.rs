@@ -5,6 +5,7 @@
 //! contradict it. The cluster's time never falls far behind a durable mark.
 
 mod pauses;
+mod region;
 mod steady_clock;
 #[cfg(test)]
 mod tests;
@@ -12,18 +13,15 @@ mod tests;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use dunlin_protocol::{Canary, Millis, NodeId, Now, Tick, Times};
+use dunlin_protocol::{Canary, Millis, NodeId, Now, RESERVE_STEP, Tick, Times};
 
 pub(crate) use self::pauses::Pauses;
 pub(crate) use self::steady_clock::{ClockNote, Deviation};
 use self::steady_clock::{STEP_MILLIS, SteadyClock, difference};
 
-/// How long a node waits for a majority of all members before one of its region will do.
-const REGION_AFTER: Duration = Duration::from_secs(3);
-/// A region does not confirm a time that is further than this past the last known one.
-const MAX_REGION_GAP: Duration = Duration::from_secs(1_800);
-/// How often a time that only the region has confirmed is stored.
-const NOTE_EVERY: Duration = Duration::from_secs(60);
+/// How often a time that only the region has confirmed is stored. The next life resumes from it, so
+/// this must be shorter than its wait for a majority.
+const NOTE_EVERY: Duration = Duration::from_secs(1);
 /// How long a node waits for a majority before it moves up to a peer's mark.
 const MARKS_AFTER: Duration = Duration::from_secs(2);
 /// How long peers have to contradict a node's clock before the node starts over, as after a boot.
@@ -34,12 +32,18 @@ const SAMPLE_LIFETIME: Duration = Duration::from_secs(10);
 const LONG_GAP: Duration = Duration::from_secs(3_600);
 /// Smaller corrections are noise, and must not add up in the offset.
 const NOISE_MILLIS: i64 = 100;
+/// A smaller move of the wall clock against the monotonic clock may come from rounding.
+const ROUNDING_MILLIS: i64 = 2;
+/// After a larger move, all peers are asked for their time.
+const RESAMPLE_MILLIS: i64 = 20;
 
 /// A peer's clock minus this node's, and the maximum error of that, in milliseconds.
 #[derive(Clone, Copy, Debug)]
 struct Sample {
     offset: i64,
     error: i64,
+    /// The error of the measurement that `offset` comes from, which may be an earlier one.
+    precision: i64,
     taken: Tick,
 }
 
@@ -75,9 +79,12 @@ pub(crate) struct Timekeeper {
     was_confirmed: bool,
     unconfirmed_since: Option<Tick>,
     contradicted_since: Option<Tick>,
-    /// The median of the clocks that agree, this node's included, minus this node's, in
-    /// milliseconds.
+    /// The time that a majority's clocks have reached, minus this node's clock, in milliseconds.
     correction: i64,
+    /// The wall clock minus the monotonic clock when the samples were last adjusted to it.
+    origin: i64,
+    /// The highest time at which the node has served.
+    peak: Millis,
     /// When the clock was last confirmed, with the cluster's time then.
     trusted: Option<Now>,
     /// The last time for which there is more evidence than a wall clock: a mark, a confirmation or
@@ -85,6 +92,10 @@ pub(crate) struct Timekeeper {
     known: Option<Now>,
     /// The same without the peers' marks. A single peer may have used a wrong time.
     proven: Option<Now>,
+    /// A time that had certainly passed, even if the wall clock is ahead.
+    passed: Option<Now>,
+    /// Whether peers tell such times.
+    shares_passed_time: bool,
     /// When the clock was first read, or last jumped.
     since: Tick,
     /// When the clock was first read, and how far it was past the mark of the last life.
@@ -115,9 +126,13 @@ impl Timekeeper {
             unconfirmed_since: None,
             contradicted_since: None,
             correction: 0,
+            origin: 0,
+            peak: mark,
             trusted: None,
             known: None,
             proven: None,
+            passed: None,
+            shares_passed_time: false,
             since: Tick(0),
             gap: None,
             pauses: Pauses::default(),
@@ -150,6 +165,7 @@ impl Timekeeper {
             self.clock = Some(clock);
             self.raise_known(self.mark.max(self.note.region_time));
             self.proven = self.known;
+            self.hear_passed_time(self.mark.minus(RESERVE_STEP).max(self.note.region_time));
             self.start_over();
             // Each peer is asked when it connects.
             self.wants_samples = false;
@@ -201,9 +217,12 @@ impl Timekeeper {
             }
         }
         let wall = clock.at(tick);
-        if difference(wall, before).abs() > STEP_MILLIS {
+        let jump = difference(wall, before);
+        if jump.abs() > STEP_MILLIS {
             self.start_over();
         }
+        let drift = self.take_drift(machine, step.is_some());
+        self.discount(jump + drift);
         self.trust();
         if is_trusted && step.is_none() {
             self.keep_known(Now { tick, wall });
@@ -211,11 +230,37 @@ impl Timekeeper {
         Now { tick, wall }
     }
 
+    /// Returns how far the wall clock has moved against the monotonic clock, unless that was a step.
+    fn take_drift(&mut self, machine: Now, has_stepped: bool) -> i64 {
+        let origin = difference(machine.wall, Millis(machine.tick.0 / 1_000_000));
+        let drift = origin - self.origin;
+        if drift.abs() <= ROUNDING_MILLIS {
+            return 0;
+        }
+        self.origin = origin;
+        if has_stepped { 0 } else { drift }
+    }
+
+    /// Keeps a small move of this node's clock from moving the cluster's time. The peers' clocks
+    /// have not moved with it.
+    fn discount(&mut self, moved: i64) {
+        if moved != 0 && self.was_confirmed {
+            self.correction -= moved;
+            (self.samples.values_mut()).for_each(|sample| sample.offset -= moved);
+            self.wants_samples |= moved.abs() > RESAMPLE_MILLIS;
+            self.judge();
+        }
+    }
+
     /// Remembers the time of a confirmed clock, also for the next start.
     fn keep_known(&mut self, now: Now) {
         let wall = self.time(now);
         self.known = Some(Now { wall, ..now });
         self.proven = self.known;
+        self.passed = self.trusted.or(self.passed);
+        // A time that is far ahead was a wrong one.
+        let is_near = difference(self.peak, wall) <= self.tolerance;
+        self.peak = if is_near { self.peak.max(wall) } else { wall };
         if !self.confirmed && wall.since(self.mark.max(self.note.region_time)) >= NOTE_EVERY {
             self.note.region_time = wall;
         }
@@ -244,14 +289,6 @@ impl Timekeeper {
         own.max(reached).unwrap_or(Millis::NONE)
     }
 
-    /// Returns how far the node's time is past the last known one, if that is too far for its
-    /// region to confirm.
-    pub(crate) fn implausible_gap(&self) -> Option<Duration> {
-        let (tick, wall) = (self.now, self.reading());
-        let gap = self.time(Now { tick, wall }).since(self.known_time()?);
-        (gap > MAX_REGION_GAP && self.region.is_some() && !self.trusts_steps).then_some(gap)
-    }
-
     /// Returns by how many milliseconds the wall clock has stepped since the last reading.
     pub(crate) fn step(&self, machine: Now) -> Option<i64> {
         self.clock.as_ref()?.step(machine)
@@ -262,7 +299,12 @@ impl Timekeeper {
         if let Some(clock) = &mut self.clock {
             clock.skip(length);
         }
-        let times = [&mut self.trusted, &mut self.known, &mut self.proven];
+        let times = [
+            &mut self.trusted,
+            &mut self.known,
+            &mut self.proven,
+            &mut self.passed,
+        ];
         for time in times.into_iter().flatten() {
             time.wall = time.wall + length;
         }
@@ -279,6 +321,7 @@ impl Timekeeper {
         let (tick, wall) = (self.now, self.reading());
         self.raise_known(wall);
         self.proven = Some(Now { tick, wall });
+        self.passed = self.proven;
         if jumps {
             self.start_over();
             self.trust();
@@ -364,6 +407,15 @@ impl Timekeeper {
             Some(before) => (before.offset, before.error + 2 * STEP_MILLIS),
             None => (0, self.tolerance),
         };
+        // A slow round trip corrects only what it disproves, and a first one never moves the time
+        // ahead by what may be its own delay.
+        let (kept, precision) = match before {
+            Some(it) if it.precision + (it.offset - offset).abs() < error => {
+                (it.offset, it.precision + 1)
+            }
+            None if (0..=error).contains(&offset) => (0, error),
+            _ => (offset, error),
+        };
         // Either the peer's clock has leapt, or this machine stood still. In the second case all
         // other evidence is older than it seems.
         if least > expected + slack {
@@ -377,8 +429,9 @@ impl Timekeeper {
             }
         }
         let sample = Sample {
-            offset,
+            offset: kept,
             error,
+            precision,
             taken,
         };
         self.samples.insert(peer, sample);
@@ -415,8 +468,7 @@ impl Timekeeper {
         let has_majority = agreeing.len() > self.members.len() / 2;
         if has_majority {
             agreeing.sort_unstable();
-            let (below, above) = ((agreeing.len() - 1) / 2, agreeing.len() / 2);
-            self.correction = (agreeing[below] + agreeing[above]) / 2;
+            self.correction = agreeing[agreeing.len() - 1 - self.members.len() / 2];
         }
         let time = self.corrected(self.reading());
         let is_behind = disagreeing > 0 && difference(self.peer_mark.0, time) > self.tolerance;
@@ -432,25 +484,6 @@ impl Timekeeper {
     /// and the peers that it hears now do not contradict it.
     pub(crate) fn confirmed(&self) -> bool {
         self.confirmed
-    }
-
-    /// Returns whether a majority of this node's region agrees with its clock, and the other
-    /// regions have had time to disagree, and have not. The time must also be plausible.
-    pub(crate) fn confirmed_in_region(&self, now: Tick) -> bool {
-        let has_waited = now.since(self.since) >= REGION_AFTER;
-        let Some(region) = self.region.as_ref().filter(|_| has_waited) else {
-            return false;
-        };
-        let (mut near, mut far) = (1, 0);
-        for (node, sample) in &self.samples {
-            let agrees = sample.offset.abs() <= self.tolerance;
-            if region.contains(node) {
-                near += usize::from(agrees)
-            } else {
-                far += if agrees { 1 } else { -1 }
-            }
-        }
-        2 * near > region.len() + 1 && far >= 0 && self.implausible_gap().is_none()
     }
 
     /// Returns whether the peers that this node hears disagree with its clock.
@@ -494,13 +527,26 @@ impl Timekeeper {
         self.overtaken_at
     }
 
-    /// Returns the cluster's time: the median of the clocks that agree with this node's. A single
-    /// fast clock then neither expires values early nor generates stamps that other nodes have to
-    /// wait for.
+    /// Returns the cluster's time: the latest one that the clocks of a majority have reached. A
+    /// minority of fast clocks then neither expires values early nor makes stamps that beat later
+    /// writes.
     ///
     /// While the clock is not confirmed, this is the last confirmed time. The monotonic clock
     /// advances both, because the wall clock may have stepped since the last reading.
     pub(crate) fn time(&self, now: Now) -> Millis {
+        match self.trusted {
+            Some(_) => self.claimed_time(now),
+            None => self.claimed_time(now).minus(self.held_back(now)),
+        }
+    }
+
+    /// Returns the highest time at which the node has served. It is ahead after a step back.
+    pub(crate) fn peak(&self) -> Millis {
+        self.peak
+    }
+
+    /// Like [`time`](Self::time), but never held back.
+    fn claimed_time(&self, now: Now) -> Millis {
         match (self.trusted, &self.clock) {
             (Some(trusted), _) => trusted.wall + now.tick.since(trusted.tick),
             (None, Some(clock)) => clock.at(now.tick),

@@ -27,7 +27,7 @@ fn a_majority_confirms_the_clock_until_it_jumps() {
     assert!(keeper.confirmed(), "a tenth of a second is drift");
     keeper.read(at(1_100, 104_200));
     assert!(!keeper.confirmed(), "a small step is followed");
-    assert_eq!(keeper.time(at(1_200, 104_300)), Millis(101_301));
+    assert_eq!(keeper.time(at(1_200, 104_300)), Millis(101_202));
 }
 
 #[test]
@@ -39,8 +39,8 @@ fn a_clock_that_is_ahead_goes_by_the_others() {
         keeper.sample(NodeId(peer), Millis(wall), now.tick);
     }
     assert!(keeper.confirmed());
-    // Of -4,010, -4,000, -3,990 and 0 the two in the middle count.
-    assert_eq!(keeper.time(now), Millis(100_005));
+    // Three of the five clocks agree, and have reached this time.
+    assert_eq!(keeper.time(now), Millis(100_000));
 }
 
 #[test]

@@ -277,6 +277,7 @@ impl World {
             _ => 0,
         };
         let attempt = Attempt {
+            plain: dunlin_paxos::Plain::Stored,
             action: it.does.mutation().map_or(read, write),
             op_id: it.op_id,
             tried,

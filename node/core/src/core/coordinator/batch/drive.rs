@@ -4,11 +4,12 @@ use dunlin_protocol::message::{
     Batch, BatchAction, BatchCall, BatchReply, BatchResult, KeyCall, KeyReply, KeyRequest,
     PeerRequest, ReplyBody,
 };
-use dunlin_protocol::{Mark, NodeId, Status};
+use dunlin_protocol::{Mark, NodeId, Status, Version};
 use dunlin_quorum::{KeyTally, Verdict};
 
 use super::{BatchFlight, Call, KeyFlight, Stage};
 use crate::core::coordinator::drive::SOONEST;
+use crate::core::coordinator::ordering::reports;
 use crate::core::coordinator::{Context, Coordinator, Reply, RequestId, reply};
 use crate::core::counters::RequestKind;
 use crate::core::hot::Served;
@@ -148,9 +149,10 @@ impl Coordinator {
                     reply.seen = reply.seen.max(*version);
                     Some(if value.is_some() { found } else { missing })
                 }
-                (BatchResult::Written, BatchAction::Write { value, .. }) => {
-                    Some(if value.is_some() { put } else { deleted })
-                }
+                (
+                    BatchResult::Written | BatchResult::Superseded,
+                    BatchAction::Write { value, .. },
+                ) => Some(if value.is_some() { put } else { deleted }),
                 _ => None,
             };
             if let Some((_, status, count)) = counted {
@@ -290,6 +292,12 @@ impl BatchFlight {
                 Verdict::Met if !self.is_write => key.found(self.op_id, target.level),
                 Verdict::Met if was_paused && key.tally.is_superseded() => {
                     Some(BatchResult::Unknown)
+                }
+                Verdict::Met
+                    if reports(key.tally.is_superseded())
+                        && self.caller.version >= Version::PLAIN_WRITES =>
+                {
+                    Some(BatchResult::Superseded)
                 }
                 Verdict::Met => Some(BatchResult::Written),
                 _ => None,

@@ -15,7 +15,8 @@ use dunlin_storage::{Found, KeyRef, Place, ReadError};
 
 use super::{BatchFlight, KeyFlight, Plan, Stage};
 use crate::core::coordinator::admission::{check_value, keyspace_of};
-use crate::core::coordinator::launch::{CHECK_TIMEOUT, superseding};
+use crate::core::coordinator::launch::CHECK_TIMEOUT;
+use crate::core::coordinator::ordering::{due_at, superseding};
 use crate::core::coordinator::selection::{Near, Selection, plan_read};
 use crate::core::coordinator::{Caller, Context, Coordinator, Owner, Request, cells, reply};
 use crate::core::replica::{Work, takes_batches};
@@ -103,6 +104,11 @@ impl Coordinator {
         } = request;
         caller.kind = caller.kind.at(Some(options.consistency));
 
+        // Only a single write waits for the time of its id, or extends its TTL.
+        let is_single = is_write
+            && (due_at(operation.op_id, cx).is_some()
+                || batch.op_id.is_uuid()
+                || !cx.peers.held_back.is_zero());
         let (mut plans, mut planned) = (Vec::<Plan>::new(), Vec::new());
         let mut keys = Vec::with_capacity(count);
         for (at, (key, action)) in batch.items.iter().enumerate() {
@@ -137,7 +143,9 @@ impl Coordinator {
                     )
                 });
             let plan = plan.filter(|it| {
-                !plans[*it].first.is_empty() && self.admit_key(keyspace, key, action, cx)
+                !is_single
+                    && !plans[*it].first.is_empty()
+                    && self.admit_key(keyspace, key, action, cx)
             });
             let result = plan.is_none().then_some(BatchResult::Skipped);
             keys.push(KeyFlight {

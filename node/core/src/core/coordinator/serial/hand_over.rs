@@ -2,9 +2,10 @@
 
 use std::time::Duration;
 
+use dunlin_paxos::Plain;
 use dunlin_protocol::message::PeerRequest;
 use dunlin_protocol::{Answer, Mark, Operation, Outcome, Status, Tick};
-use dunlin_protocol::{Consistency, NodeId, Terms, Version};
+use dunlin_protocol::{Consistency, Level, NodeId, Terms, Version};
 use dunlin_quorum::Latency;
 use dunlin_quorum::Scope;
 
@@ -70,8 +71,17 @@ impl Coordinator {
             max_silence,
             until: now + max_silence,
         });
+        // The level tells that node what a plain attempt may have achieved. It needs a quorum anyway.
+        let level = flight.options.consistency.base_level();
+        let would_mislead = level == Level::Serial || !level.is_quorum(list.replicas);
+        let action = &flight.operation.action;
+        let is_plain = action.is_write() && !action.is_conditional();
+        let level = match flight.plain_past(cx) {
+            Plain::Stored if is_plain && would_mislead => Level::Quorum,
+            _ => level,
+        };
         let operation = Operation {
-            level: Some(flight.options.consistency.base_level()),
+            level: Some(level),
             tried,
             // It tells how many round trips that node needs.
             wants_receipt: true,

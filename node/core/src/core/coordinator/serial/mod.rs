@@ -28,6 +28,7 @@ use dunlin_quorum::{Read, Scope};
 use super::flight::Flight;
 use super::flight::Requester;
 use super::machine::Machine;
+use super::ordering::due_at;
 use super::requests::Requests;
 use super::selection::serial_is_off;
 use super::{Context, Coordinator, reply};
@@ -53,6 +54,20 @@ impl Coordinator {
             self.answer(number, outcome, cx);
             return self.set_timer(number, cx);
         }
+        // A proposer's stamps exceed the id. The node that hands an operation over has waited.
+        if !matches!(flight.requester, Requester::Peer(_))
+            && !flight.settles()
+            && let Some(until) = due_at(flight.operation.op_id, cx)
+            && let Some(flight) = self.flights.get_mut(&number)
+        {
+            flight.in_doubt |= tried && !flight.operation.tried;
+            flight.operation.tried |= tried;
+            flight.machine = Machine::Checking { until };
+            return self.set_timer(number, cx);
+        }
+        let Some(flight) = self.flights.get(&number) else {
+            return;
+        };
         let list = &flight.requests.list;
         let alive = cx.peers.alive(list);
         // Another node may not know yet which members keep the topology that a job has read.

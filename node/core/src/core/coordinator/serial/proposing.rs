@@ -50,6 +50,7 @@ impl Coordinator {
             action: operation.action.clone(),
             op_id: operation.op_id,
             tried,
+            plain: flight.plain_past(cx),
             need,
             wants_current: operation.wants_current,
         };

@@ -1,0 +1,79 @@
+//! [`Replaced`]: what a replica remembers of the plain records that it no longer holds, so that a
+//! late copy of a write can be told from a first one (docs/protocol.md 1.4).
+
+use std::collections::BTreeSet;
+
+use dunlin_protocol::register::{Change, Register};
+use dunlin_protocol::{Millis, PartitionId, Stamp};
+use dunlin_storage::Place;
+
+/// Number of groups of partitions that each have one bound.
+const GROUPS: usize = 256;
+/// Maximum number of stamps that are remembered one by one.
+const MAX_STAMPS: usize = 65_536;
+
+pub(crate) struct Replaced {
+    /// For each group, the highest stamp of a plain record that a serial one has replaced.
+    by_serial: Vec<Stamp>,
+    /// The latest overwritten stamps that may come from an idempotency key.
+    chosen: BTreeSet<Stamp>,
+    /// The highest stamp that has left `chosen`.
+    evicted: Stamp,
+}
+
+impl Replaced {
+    /// Creates the memory of a node whose last life has stored nothing after `mark`.
+    pub(super) fn new(mark: Millis) -> Self {
+        Self {
+            by_serial: vec![Stamp::new(mark, 0, 0); GROUPS],
+            chosen: BTreeSet::new(),
+            evicted: Stamp::ZERO,
+        }
+    }
+
+    /// Notes a change of a register, before it is made. No write so far has an id after `latest`.
+    #[inline]
+    pub(super) fn note(
+        &mut self,
+        partition: PartitionId,
+        register: &Register<Place>,
+        change: Option<Change>,
+        latest: Millis,
+    ) {
+        let (Some(Change::Store { ballot } | Change::Commit { ballot }), Some(held)) = (
+            change,
+            register.record.filter(|_| register.ballot.is_zero()),
+        ) else {
+            return;
+        };
+        let stamp = held.head.stamp;
+        if !ballot.is_zero() {
+            let bound = &mut self.by_serial[usize::from(partition.0) % GROUPS];
+            *bound = stamp.min(Stamp::new(latest, 0, 0)).max(*bound);
+        } else if stamp.counter() >> 12 == 7 {
+            // The stamp of such a write keeps only the upper half of its UUID.
+            self.chosen.insert(stamp);
+            if self.chosen.len() > MAX_STAMPS {
+                self.evicted = self.evicted.max(self.chosen.pop_first().unwrap_or(stamp));
+            }
+        }
+    }
+
+    /// Returns the highest stamp of a plain write that the replica can have confirmed for a key.
+    pub(super) fn highest_confirmed(
+        &self,
+        partition: PartitionId,
+        register: &Register<Place>,
+    ) -> Stamp {
+        if register.ballot.is_zero() {
+            register.head().stamp
+        } else {
+            self.by_serial[usize::from(partition.0) % GROUPS]
+        }
+    }
+
+    /// Whether the replica may have held the record of an idempotency key since it started.
+    pub(crate) fn may_have_held(&self, stamp: Stamp) -> bool {
+        stamp <= self.evicted || self.chosen.contains(&stamp)
+    }
+}

@@ -1,0 +1,45 @@
+//! The bytes of the messages that wire version 5 adds.
+
+use dunlin_protocol::message::{
+    BatchReply, BatchResult, ClientReply, PeerReply, PeerReplyBody, PeerRequest, ReplyBody,
+};
+use dunlin_protocol::{Epoch, Millis};
+
+use super::check;
+
+const GOLDEN: &str = include_str!("../../../../checks/compat/snapshots/wire-5-order.txt");
+
+#[test]
+fn messages_are_what_they_were() {
+    let (now, epoch) = (Millis(1), Epoch(4));
+    let requests = [PeerRequest::Time];
+    check(
+        (GOLDEN, "PeerTime"),
+        &requests,
+        PeerRequest::write,
+        PeerRequest::read,
+    );
+    let body = PeerReplyBody::Time(Millis(5));
+    let replies = [PeerReply { now, epoch, body }];
+    check(
+        (GOLDEN, "TimeReply"),
+        &replies,
+        PeerReply::write,
+        PeerReply::read,
+    );
+    let mut batch = BatchReply::default();
+    batch.results.push(BatchResult::Superseded);
+    let reply = ClientReply {
+        now,
+        held_micros: 2,
+        quorum_micros: 3,
+        epoch,
+        body: ReplyBody::Batch(batch),
+    };
+    check(
+        (GOLDEN, "BatchReply"),
+        &[reply],
+        ClientReply::write,
+        ClientReply::read,
+    );
+}
