@@ -4,6 +4,7 @@ use std::future::{Future, poll_fn};
 use std::io;
 use std::pin::Pin;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
@@ -22,6 +23,10 @@ use crate::error::Error;
 /// After this many bytes, an upload yields even to the small requests of its own keyspace.
 const LONG_UPLOAD_BYTES: u64 = 8 << 20;
 
+/// How long the chunk of a put below a quorum waits for a quorum. Without that backpressure, the
+/// fastest replica would outrun the others, and be the only one that can store the value.
+const QUORUM_WAIT: Duration = Duration::from_millis(500);
+
 /// Sends the chunks of one value, a few at the same time.
 #[derive(Clone)]
 pub(crate) struct Upload {
@@ -38,8 +43,10 @@ pub(crate) struct Upload {
     pub(crate) is_background: bool,
     /// Maximum length of the value.
     pub(crate) max_len: u64,
-    /// Consistency of the chunks.
+    /// Consistency of the chunks: a quorum or above.
     pub(crate) consistency: Consistency,
+    /// The lower level that suffices for the put, and whether a quorum was found to be down.
+    pub(crate) weak: Option<(Consistency, Arc<AtomicBool>)>,
     /// How long a chunk may take while no data moves.
     pub(crate) timeout: Duration,
 }
@@ -230,7 +237,26 @@ impl Upload {
         if self.is_resumed && self.has(chunk, if_unavailable).await? {
             return Ok(());
         }
-        let operation = operation_on(self.keyspace, chunk, put_of(bytes));
+        let mut operation = operation_on(self.keyspace, chunk, put_of(bytes));
+        let mut consistency = self.consistency;
+        if let Some((weak, is_quorum_down)) = &self.weak {
+            let attempt = self.core.chunk_timeouts(self.timeout).0;
+            let millis = |time: Duration| u32::try_from(time.as_millis()).unwrap_or(u32::MAX);
+            if !is_quorum_down.load(Ordering::Relaxed) {
+                operation.timeout_millis = millis(QUORUM_WAIT.min(attempt / 2));
+                let (first, any) = (operation.clone(), |_, outcome| Ok(outcome));
+                let asking =
+                    self.core
+                        .request_chunk(first, consistency, self.timeout, if_unavailable, any);
+                let outcome = Box::pin(asking).await?;
+                // The manifest enforces the level: replicas fetch the chunks that they lack.
+                if outcome.status == Status::Ok || outcome.counts.got > 0 {
+                    return Ok(());
+                }
+                is_quorum_down.fetch_or(outcome.status == Status::Unavailable, Ordering::Relaxed);
+            }
+            (operation.timeout_millis, consistency) = (millis(attempt), *weak);
+        }
         let judge = |_, outcome: Outcome| match outcome.status {
             Status::Ok => Ok(Ok(())),
             // Every other node would send the chunk to the same disks.
@@ -243,13 +269,7 @@ impl Upload {
             _ => Err(outcome),
         };
         self.core
-            .request_chunk(
-                operation,
-                self.consistency,
-                self.timeout,
-                if_unavailable,
-                judge,
-            )
+            .request_chunk(operation, consistency, self.timeout, if_unavailable, judge)
             .await?
     }
 

@@ -98,6 +98,9 @@ impl Core {
     /// If `judge` returns the outcome instead, the next node is asked unless it is permanent.
     ///
     /// The timeout is suspended while data moves, so a slow link does not fail the request.
+    ///
+    /// The chunk of a put below a quorum brings its own timeout for the node. Such chunks all
+    /// prefer one replica, which then has the whole value even if it is isolated.
     pub(crate) async fn request_chunk<T>(
         &self,
         mut operation: Operation,
@@ -107,7 +110,11 @@ impl Core {
         mut judge: impl FnMut(NodeId, Outcome) -> Result<T, Outcome>,
     ) -> Result<T, Error> {
         let (attempt_timeout, timeout) = self.chunk_timeouts(timeout);
-        operation.timeout_millis = u32::try_from(attempt_timeout.as_millis()).unwrap_or(u32::MAX);
+        let takes_turns = operation.timeout_millis == 0;
+        if takes_turns {
+            operation.timeout_millis =
+                u32::try_from(attempt_timeout.as_millis()).unwrap_or(u32::MAX);
+        }
         operation.level = Some(consistency.base_level());
         operation.epoch = self.topology().epoch;
         let purpose = if operation.action.is_write() {
@@ -118,7 +125,7 @@ impl Core {
         let mut failover = Failover::new(self, purpose, timeout, if_unavailable);
         let mut needs_id = false;
         while let Some(node) = failover
-            .next(|| self.nearest(&operation, consistency))
+            .next(|| self.nearest(&operation, consistency, takes_turns))
             .await
         {
             if needs_id {
@@ -164,10 +171,15 @@ impl Core {
     }
 
     /// Returns the candidates for a chunk: the replicas by distance, then other nodes. Equally near
-    /// replicas take turns.
-    fn nearest(&self, operation: &Operation, consistency: Consistency) -> Vec<NodeId> {
+    /// replicas may take turns.
+    fn nearest(
+        &self,
+        operation: &Operation,
+        consistency: Consistency,
+        takes_turns: bool,
+    ) -> Vec<NodeId> {
         let topology = self.topology();
-        let turn = self.next_turn();
+        let turn = if takes_turns { self.next_turn() } else { 0 };
         let route = self.route_of(operation, &topology, turn);
         let round_trip = |node| self.bulk.live(node).map(|live| live.round_trip());
         let least = route

@@ -1,6 +1,7 @@
 //! The steps of a [`Write`]: it stores the chunks of a large value, and then sends the operation.
 
 use std::future::IntoFuture;
+use std::sync::Arc;
 
 use dunlin_protocol::Consistency;
 use dunlin_protocol::{
@@ -150,18 +151,20 @@ impl Write {
         };
         let put = put_of(bytes::Bytes::new());
         let options = self.draft.options(keyspace, &key, &put);
-        // A serial write needs its chunks at a quorum anyway.
-        let may_be_weak =
-            self.conditions.is_empty() && core.names().version() >= Version::PLAIN_WRITES;
+        let weak = match options.consistency {
+            _ if !self.conditions.is_empty() || core.names().version() < Version::PLAIN_WRITES => {
+                None
+            }
+            Consistency::Level(level) if !is_quorum(&level) => Some(level.into()),
+            // A default also applies in a region without replicas.
+            Consistency::LocalOne if options.is_default => Some(Level::One.into()),
+            Consistency::LocalOne => Some(Consistency::LocalOne),
+            _ => None,
+        };
         let consistency = match options.consistency {
-            Consistency::Level(level)
-                if level == Level::Serial || !(may_be_weak || is_quorum(&level)) =>
-            {
+            Consistency::Level(level) if level == Level::Serial || !is_quorum(&level) => {
                 Level::Quorum.into()
             }
-            // A default also applies in a region without replicas.
-            Consistency::LocalOne if may_be_weak && options.is_default => Level::One.into(),
-            Consistency::LocalOne if may_be_weak => Consistency::LocalOne,
             // `session` writes to the cheapest quorum that this region may use.
             Consistency::LocalOne => Consistency::Session,
             Consistency::LocalQuorum if options.is_default => Consistency::Session,
@@ -181,6 +184,7 @@ impl Write {
                 limit => limit,
             },
             consistency,
+            weak: weak.map(|it| (it, Arc::default())),
             timeout: self.draft.timeout,
         };
         let sent = async {
@@ -195,7 +199,7 @@ impl Write {
             && !self.op_id.is_zero()
             && is_limit(error.status())
         {
-            match Box::pin(self.was_applied(&key, upload.id, consistency)).await {
+            match Box::pin(self.was_applied(&key, upload.id, weak.unwrap_or(consistency))).await {
                 Some(false) => {
                     self.draft
                         .refusal

@@ -150,3 +150,20 @@ fn a_write_that_never_left_the_client_is_not_in_doubt() {
             Ok(())
         });
 }
+
+#[test]
+fn a_large_put_at_one_does_not_outrun_a_healthy_quorum() {
+    cluster().run(async |net| {
+        let eu = net.client_in(EU).await?;
+        net.sleep(3 * SECOND).await;
+        eu.put("warm", vec![7; 8 << 20])
+            .consistency(Level::All)
+            .await?;
+        eu.put("a", vec![7; 8 << 20])
+            .consistency(Level::One)
+            .await?;
+        let read = eu.get("a").head_only().consistency(Level::All);
+        assert!(read.await?.is_some());
+        Ok(())
+    });
+}
