@@ -104,9 +104,15 @@ impl Coordinator {
         self.observe(brought, cx)?;
         let timeout = timeout_of(operation);
         let is_late = |due| operation.action.is_write() && due > cx.now.tick + timeout / 2;
-        if due_at(operation.op_id, cx).is_some_and(is_late)
-            || request.removes.is_some_and(|it| it.wall() > horizon(cx))
-        {
+        if due_at(operation.op_id, cx).is_some_and(is_late) {
+            // After `CLOCK_SKEW`, a first attempt would soon give up its id instead of backing off.
+            let mut refusal = ahead_of_time();
+            if !operation.tried {
+                refusal.status = Status::NotReady;
+            }
+            return Err(refusal);
+        }
+        if request.removes.is_some_and(|it| it.wall() > horizon(cx)) {
             return Err(ahead_of_time());
         }
         if is_serial_off && operation.is_foreign {

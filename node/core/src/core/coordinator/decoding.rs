@@ -48,8 +48,8 @@ impl Request {
     }
 }
 
-/// Takes the version out of a delete in a merging keyspace. It travels as a condition that is listed
-/// twice, which older nodes refuse.
+/// Takes the version out of a delete in a merging keyspace. It travels as a condition that is
+/// listed twice, which older nodes refuse.
 fn take_removed(operation: &mut Operation, placement: &Placement) -> Option<Stamp> {
     if let Action::Write {
         conditions,

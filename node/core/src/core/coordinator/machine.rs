@@ -143,7 +143,7 @@ pub(super) fn plain_machine(
             let stamp = flight.removes.map_or(operation.op_id, just_above);
             let mut record = plain_record(stamp, mutation)?;
             if record.expires_at.is_some() && !cx.peers.held_back.is_zero() {
-                // It must not expire early when the time catches up. Whole seconds make nodes agree.
+                // It must not expire early when the time catches up. Nodes agree on whole seconds.
                 let seconds = cx.peers.held_back.as_secs() + 1;
                 record.expires_at =
                     (record.expires_at + Duration::from_secs(seconds)).min(Millis::MAX);

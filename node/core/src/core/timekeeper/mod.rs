@@ -230,7 +230,7 @@ impl Timekeeper {
         Now { tick, wall }
     }
 
-    /// Returns how far the wall clock has moved against the monotonic clock, unless that was a step.
+    /// Returns how far the wall clock has moved against the monotonic clock without a step.
     fn take_drift(&mut self, machine: Now, has_stepped: bool) -> i64 {
         let origin = difference(machine.wall, Millis(machine.tick.0 / 1_000_000));
         let drift = origin - self.origin;

@@ -71,7 +71,7 @@ impl Coordinator {
             max_silence,
             until: now + max_silence,
         });
-        // The level tells that node what a plain attempt may have achieved. It needs a quorum anyway.
+        // The level tells that node what a plain attempt may have achieved (P4).
         let level = flight.options.consistency.base_level();
         let would_mislead = level == Level::Serial || !level.is_quorum(list.replicas);
         let action = &flight.operation.action;
