@@ -202,8 +202,6 @@ fn text(status: Status, message: &str) -> String {
             | Status::PreconditionFailed,
             message,
         ) => message.to_owned(),
-        // The id has not expired by its age.
-        (Status::OpExpired, message) if message.starts_with(SUPERSEDED) => message.to_owned(),
         (_, message) => format!("{} ({message})", status.sentence()),
     }
 }

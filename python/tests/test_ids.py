@@ -112,11 +112,11 @@ def test_a_mock_need_not_serve_hello() -> None:
         assert db.put("a", "1") == db.put_file("a", iter([b"1"])) == "1"
 
 
-def test_a_superseded_key_is_replaced_unless_in_doubt(
+def test_a_superseded_key_is_never_replaced(
     cluster: Cluster, flaky: Client, network: Any, unserial: str
 ) -> None:
     def overtake(request: httpx.Request) -> httpx.Response:
-        time.sleep(0.1)
+        time.sleep(0.3)
         other.put("a", "other", level="all")
         # A node takes a more recent version for a concurrent write.
         time.sleep(0.1)
@@ -125,12 +125,9 @@ def test_a_superseded_key_is_replaced_unless_in_doubt(
     db = flaky.with_options(keyspace=unserial)
     with cluster.client(unserial, plain_writes=True) as other:
         network.faults = [overtake]
-        db.put("a", "1")
-        first, second = (it.headers["idempotency-key"] for it in network.requests)
-        assert first < second and db.get("a") == b"1"
-        network.faults = [network.lose_request, overtake]
-        with pytest.raises(dunlin.OutcomeUnknown):
-            db.put("a", "2")
+        with pytest.raises(dunlin.OutcomeUnknown, match="superseded"):
+            db.put("a", "1")
+        assert len({it.headers["idempotency-key"] for it in network.requests}) == 1
         assert db.get("a") == b"other"
 
 

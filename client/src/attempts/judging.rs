@@ -199,12 +199,8 @@ impl Attempts {
             }
             // No retry can resolve this call's own unanswered attempts either.
             Status::OpExpired if self.kind == Kind::Write(IdSource::Caller) && self.counted > 0 => {
-                let cause = if outcome.is_superseded() {
-                    &outcome.message
-                } else {
-                    "the operation id has expired"
-                };
-                let why = format!("{cause}, and an earlier attempt may have been applied");
+                let why =
+                    "the operation id has expired, and an earlier attempt may have been applied";
                 self.done = Some(Outcome::because(Status::OutcomeUnknown, why));
             }
             // Every node will give the same answer from now on, and it says nothing about earlier
@@ -272,9 +268,6 @@ impl Attempts {
             self.refused_with = Some(refusal.into());
             // Release 0.1.0 of the Python package matches these words, so they never change.
             let ended = match &self.refusal {
-                Some(it) if it.is_superseded() => {
-                    format!("{}; this attempt ended with {}", it.message, it.status)
-                }
                 Some(refusal) => format!("this attempt ended with {}", refusal.status),
                 None => "no node could be reached".to_owned(),
             };

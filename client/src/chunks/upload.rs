@@ -23,10 +23,6 @@ use crate::error::Error;
 /// After this many bytes, an upload yields even to the small requests of its own keyspace.
 const LONG_UPLOAD_BYTES: u64 = 8 << 20;
 
-/// How long the chunk of a put below a quorum waits for a quorum. Without that backpressure, the
-/// fastest replica would outrun the others, and be the only one that can store the value.
-const QUORUM_WAIT: Duration = Duration::from_millis(500);
-
 /// Sends the chunks of one value, a few at the same time.
 #[derive(Clone)]
 pub(crate) struct Upload {
@@ -243,7 +239,9 @@ impl Upload {
             let attempt = self.core.chunk_timeouts(self.timeout).0;
             let millis = |time: Duration| u32::try_from(time.as_millis()).unwrap_or(u32::MAX);
             if !is_quorum_down.load(Ordering::Relaxed) {
-                operation.timeout_millis = millis(QUORUM_WAIT.min(attempt / 2));
+                // Without this backpressure, the fastest replica would outrun the others, and be
+                // the only one that can store the value.
+                operation.timeout_millis = millis(attempt / 2);
                 let (first, any) = (operation.clone(), |_, outcome| Ok(outcome));
                 let asking =
                     self.core

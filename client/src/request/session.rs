@@ -48,12 +48,12 @@ impl Draft {
         let counts = is_write || options().consistency == Consistency::Session;
         if is_answer && counts && !version.is_zero() {
             let version = version.unless_future(self.client.present_in(key.0));
-            match self.client.cluster_time().filter(|_| is_write) {
-                Some(now) => self
-                    .client
-                    .history()
-                    .note(key, version, now.max(version.wall())),
-                None => self.client.history().note_read(key, version),
+            let is_removal = outcome.status == Status::NotFound && self.client.is_merging(key.0);
+            let (now, mut history) = (self.client.cluster_time(), self.client.history());
+            match now.map(|it| it.max(version.wall())) {
+                Some(now) if is_write => history.note(key, version, now),
+                Some(now) if is_removal => history.note_removal(key, version, now),
+                _ => history.note_read(key, version),
             }
         }
     }

@@ -45,11 +45,15 @@ impl Write {
         Ok(())
     }
 
-    /// Returns the id for a new upload. All copies of a write with an id share their chunks, and so
-    /// make the same record.
+    /// Returns the id for a new upload. All copies of a plain write with an id share their chunks,
+    /// and so make the same record.
     pub(super) fn upload_id(&self) -> UploadId {
-        if self.op_id.is_zero() {
-            self.draft.client.core.new_upload_id()
+        let client = &self.draft.client;
+        let is_serial_off = |it| client.topology().is_serial_off(it);
+        let may_be_plain =
+            self.draft.write_id.is_some() || client.keyspace_id().is_none_or(is_serial_off);
+        if self.op_id.is_zero() || !may_be_plain {
+            client.core.new_upload_id()
         } else {
             UploadId(self.op_id.to_bits())
         }

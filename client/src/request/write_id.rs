@@ -157,7 +157,9 @@ impl WriteId {
         let id = stamp(self.op_id.hlc(), u64::from_le_bytes(*origin));
         // Proposers take a UUID for the id of a write that never was plain.
         let is_mistaken = id.is_uuid() && draft.client.cluster_version() >= Version::PLAIN_WRITES;
-        Ok(Stamp::from_bits(id.to_bits() | u128::from(is_mistaken) << 62))
+        Ok(Stamp::from_bits(
+            id.to_bits() | u128::from(is_mistaken) << 62,
+        ))
     }
 
     /// Coordinators check the time of a plain write only on its first attempt.

@@ -57,6 +57,11 @@ impl History {
         self.note(key, version, version.wall() + Times::default().op_lifetime);
     }
 
+    /// Notes a field that was found deleted at `now`. Its tombstone may have an old version's time.
+    pub(crate) fn note_removal(&mut self, key: (KeyspaceId, &Key), version: Stamp, now: Millis) {
+        self.note(key, version, now + Times::default().op_lifetime);
+    }
+
     /// Returns the stamp that the next write of a key must exceed.
     pub(crate) fn floor(&self, (keyspace, key): (KeyspaceId, &Key)) -> Stamp {
         let known = self.keys.get(&hash(keyspace, key));

@@ -37,7 +37,7 @@ impl Case<'_> {
     pub(crate) fn is_blocked(&self) -> bool {
         self.head().is_claimed()
             && (matches!(self.action, Action::Read { .. })
-                || matches!(self.memory(), Memory::Nothing) && self.lineage.reach() < self.op_id)
+                || matches!(self.memory(), Memory::Nothing) && !self.may_be_forgotten())
     }
 
     /// X1, X4 and X5.

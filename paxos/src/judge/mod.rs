@@ -163,13 +163,14 @@ impl Case<'_> {
         }
     }
 
-    /// P4: whether the operation may have taken effect without a trace in the lineage.
+    /// P4: whether the operation may have taken effect without a trace in the lineage, and no
+    /// attempt can apply it any more.
     fn may_be_forgotten(&self) -> bool {
-        let is_covered = self.lineage.reach() >= self.op_id;
-        match self.plain {
-            Plain::Never if self.tried && self.is_behind_plain_write() => self.is_fenced(),
-            Plain::Never | Plain::Stored => is_covered,
-            Plain::Acknowledged => is_covered || self.head().version > self.op_id,
+        let is_query = *self.action == Action::Outcome;
+        if (is_query || self.plain == Plain::Never && self.tried) && self.is_behind_plain_write() {
+            self.lineage.find(self.fence()).is_some()
+        } else {
+            self.lineage.reach() >= self.op_id
         }
     }
 
@@ -185,10 +186,6 @@ impl Case<'_> {
     /// Returns the id under which a query marks an operation whose outcome stays unknown (1.8).
     fn fence(&self) -> OpId {
         OpId::from_hlc(self.op_id.hlc(), !self.op_id.origin())
-    }
-
-    fn is_fenced(&self) -> bool {
-        self.lineage.find(self.fence()).is_some()
     }
 
     fn judge_read(&self) -> Judgement {
@@ -219,12 +216,13 @@ impl Case<'_> {
             }
             Memory::Nothing => {}
         }
-        let (mark, ending) = match self.is_behind_plain_write() {
-            true if self.is_fenced() => return settle(Ending::Unknown),
+        let (mark, ending) = match (self.may_be_forgotten(), self.is_behind_plain_write()) {
+            // Its fence must be decided.
+            (true, true) => return settle(Ending::Unknown),
+            (true, false) => return Judgement::Unknown,
             // It may have been a plain write. If it was not, it could still be applied.
-            true => (self.fence(), Ending::Unknown),
-            false if self.lineage.reach() >= self.op_id => return Judgement::Unknown,
-            false => (self.op_id, Ending::NotApplied),
+            (false, true) => (self.fence(), Ending::Unknown),
+            (false, false) => (self.op_id, Ending::NotApplied),
         };
         let Some(content) = self.current.content.clone() else {
             return Judgement::Incomplete;
@@ -263,6 +261,16 @@ impl Case<'_> {
             Memory::Nothing if self.may_be_forgotten() => {
                 return if self.tried {
                     Judgement::Unknown
+                } else {
+                    Judgement::Redraw
+                };
+            }
+            // The last write may have begun after a minority had acknowledged this one.
+            Memory::Nothing
+                if self.plain == Plain::Acknowledged && self.head().version > self.op_id =>
+            {
+                return if self.tried {
+                    self.fail(Ending::NotApplied)
                 } else {
                     Judgement::Redraw
                 };

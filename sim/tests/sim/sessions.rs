@@ -29,8 +29,8 @@ async fn clients(net: &Net) -> Result<[Client; 2]> {
     Ok([eu, net.client_in(US).await?].map(|it| it.in_keyspace("off")))
 }
 
-/// Separates the regions, and sets the clock of one ahead.
-async fn drift_apart(net: &Net, millis: i64) {
+/// Separates the regions, and boots one with its clock ahead.
+async fn boot_ahead(net: &Net, millis: i64) {
     net.cut_off(EU);
     let node = net.nodes_in(EU)[0];
     net.inject(Fault::clock(node, millis).lasting(100 * SECOND));
@@ -38,6 +38,20 @@ async fn drift_apart(net: &Net, millis: i64) {
     net.crash(node);
     net.restart(node);
     net.sleep(15 * SECOND).await;
+}
+
+/// Lets that region go by its clock.
+async fn accept_clock(net: &Net) -> Result {
+    let (node, operator) = (net.nodes_in(EU)[0], net.client_in(EU).await?);
+    let id = operator.topology().members[node - 1].id;
+    operator.accept_clock(id, SECOND).await?;
+    net.sleep(2 * SECOND).await;
+    Ok(())
+}
+
+async fn drift_apart(net: &Net, millis: i64) -> Result {
+    boot_ahead(net, millis).await;
+    accept_clock(net).await
 }
 
 #[test]
@@ -140,7 +154,7 @@ fn a_read_that_seeks_a_write_in_flight_outlasts_a_silent_replica() {
 fn a_write_follows_what_its_session_saw_by_a_faster_clock() {
     cluster().run(async |net| {
         let [eu, us] = clients(&net).await?;
-        drift_apart(&net, 3_000).await;
+        drift_apart(&net, 3_000).await?;
         let cases = ["written", "read", "forgotten", "deleted", "batch", "large"];
         for key in cases {
             let mut before = eu.new_session();
@@ -179,7 +193,7 @@ fn a_write_follows_what_its_session_saw_by_a_faster_clock() {
 fn a_write_that_cannot_follow_in_time_is_refused() {
     cluster().run(async |net| {
         let [eu, us] = clients(&net).await?;
-        drift_apart(&net, 60_000).await;
+        drift_apart(&net, 60_000).await?;
         eu.put("k", 1).consistency(Session).await?;
         let after = us.resume_session(&eu.session_token())?;
         let refused = after.put("k", 2).consistency(Session).await.err();
@@ -193,14 +207,10 @@ fn a_write_that_cannot_follow_in_time_is_refused() {
 fn a_region_that_boots_a_day_ahead_serves_only_once_that_is_accepted() {
     cluster().run(async |net| {
         let [eu, _] = clients(&net).await?;
-        drift_apart(&net, 86_400_000).await;
+        boot_ahead(&net, 86_400_000).await;
         assert!(eu.put("k", 1).consistency(Session).await.is_err());
+        accept_clock(&net).await?;
         let node = net.nodes_in(EU)[0];
-        let operator = net.client_in(EU).await?;
-        operator
-            .accept_clock(operator.topology().members[node - 1].id, SECOND)
-            .await?;
-        net.sleep(2 * SECOND).await;
         eu.put("k", 2).consistency(Session).await?;
         net.crash(node);
         net.restart(node);
@@ -214,7 +224,7 @@ fn a_region_that_boots_a_day_ahead_serves_only_once_that_is_accepted() {
 fn a_client_recovers_from_the_stamps_of_a_clock_that_was_corrected() {
     cluster().run(async |net| {
         let [eu, _] = clients(&net).await?;
-        drift_apart(&net, 600_000).await;
+        drift_apart(&net, 600_000).await?;
         eu.put("k", 1).consistency(Session).await?;
         net.reconnect(EU);
         net.sleep(110 * SECOND).await;

@@ -338,7 +338,19 @@ impl Draft {
                     (BatchResult::Written | BatchResult::Superseded, Some(now)) => {
                         history.note(key, *op_id, now.max(op_id.wall()))
                     }
-                    (BatchResult::Written | BatchResult::Superseded, None) => history.note_read(key, *op_id),
+                    (BatchResult::Written | BatchResult::Superseded, None) => {
+                        history.note_read(key, *op_id)
+                    }
+                    (
+                        BatchResult::Read {
+                            version,
+                            value: None,
+                            ..
+                        },
+                        Some(now),
+                    ) if is_session && !version.is_zero() && names.is_merging(keyspace) => {
+                        history.note_removal(key, *version, now.max(version.wall()))
+                    }
                     (BatchResult::Read { version, .. }, _) if is_session && !version.is_zero() => {
                         history.note_read(key, version.unless_future(present))
                     }

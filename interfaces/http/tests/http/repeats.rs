@@ -190,7 +190,7 @@ async fn an_old_idempotency_key_is_refused_as_superseded_with_serial_off() {
     let lost = http.send("PUT", "/v1/kv/off/a", &[("Idempotency-Key", &id)], b"2");
     let it = lost.expect(504).json();
     let told = json!([it["code"], it["refused_with"], it["superseded"]]);
-    assert_eq!(told, json!(["OUTCOME_UNKNOWN", "OP_EXPIRED", true]), "{it}");
+    assert_eq!(told, json!(["OUTCOME_UNKNOWN", null, true]), "{it}");
 }
 
 #[test]

@@ -113,9 +113,13 @@ fn a_value_of_such_a_region_does_not_expire_early() {
         0,
         with_write_id(op_id, put_for("k", "v", 40_000, Level::One)),
     );
+    let copy = with_write_id(op_id, put_for("k", "v", 40_000, Level::Quorum));
+    assert_eq!(write(&mut net, 1, copy), op_id);
     rejoin(&mut net);
     net.pass_seconds(30);
-    assert_eq!(text(&mut net, 0, "k"), "v");
+    for node in 0..3 {
+        assert_eq!(text(&mut net, node, "k"), "v");
+    }
     net.pass_seconds(12);
     assert_eq!(text(&mut net, 0, "k"), "");
 }
@@ -202,10 +206,7 @@ fn a_late_copy_of_a_minoritys_write_undoes_no_serial_write() {
             net.pass_seconds(20);
         }
         for node in [0, 1] {
-            assert_eq!(
-                net.operate(node, weak.clone()).status,
-                Status::OutcomeUnknown
-            );
+            assert_eq!(net.operate(node, weak.clone()).status, Status::NotApplied);
         }
         assert_eq!(text(&mut net, 0, "k"), "2");
     }
@@ -216,7 +217,7 @@ fn an_overtaken_write_at_one_is_applied_if_no_replica_can_have_confirmed_it() {
     for node in 0..3 {
         let mut net = cluster("aaa", 3);
         write(&mut net, 0, increment("k"));
-        net.pass(200);
+        net.pass_seconds(2);
         let weak = with_write_id(id(&net, 0), put("k", "7", Level::One));
         net.hold(|it| matches!(it.register(), Some(RegisterRequest::Write { .. })));
         let request = net.ask(node, weak);
@@ -251,6 +252,37 @@ fn a_slow_idempotency_key_is_not_in_doubt_after_a_plain_write() {
     assert_eq!(text(&mut net, 2, "k"), "6");
 }
 
+#[test]
+fn a_probe_does_not_rule_out_a_plain_write() {
+    let mut net = cluster("aaa", 3);
+    let op_id = write(&mut net, 0, put("k", "1", Level::Quorum));
+    write(&mut net, 0, put("k", "2", Level::Quorum));
+    let mut probe = with_write_id(op_id, put("k", "1", Level::Serial));
+    if let Action::Write { conditions, .. } = &mut probe.action {
+        conditions.extend(Action::PROBE);
+    }
+    assert_eq!(net.operate(0, probe).status, Status::OutcomeUnknown);
+}
+
+#[test]
+fn one_wrong_clock_does_not_move_the_time_while_another_node_is_away() {
+    for (skew, restarts) in [(-3_000, false), (3_000, false), (-3_000, true)] {
+        let mut net = cluster("aaa", 3);
+        net.skew[2] = skew;
+        net.pass_seconds(5);
+        net.cut(&[0]);
+        net.pass_seconds(20);
+        if restarts {
+            net.restart(2);
+            net.pass_seconds(10);
+        }
+        for node in [1, 2] {
+            let time = net.nodes[node].time(net.now(node));
+            assert_eq!(time, net.wall(), "node {node}, skew {skew}");
+        }
+    }
+}
+
 fn keyspace_without_serial(net: &mut Net) -> KeyspaceId {
     let keyspace = net.nodes[0].placement().topology().next_keyspace;
     let change = Change::CreateKeyspace {
@@ -279,8 +311,11 @@ fn without_paxos_a_slow_idempotency_key_is_refused_and_a_retry_is_not() {
     let first = with_uuid(&net, 0, put("1"));
     let version = write(&mut net, 0, first.clone());
     write(&mut net, 0, put("2"));
-    net.pass(100);
-    assert_eq!(write(&mut net, 1, first), version);
-    let refused = net.operate(1, with_uuid(&net, -500, put("3")));
-    assert!(refused.status == Status::OpExpired && refused.is_superseded());
+    net.pass(300);
+    assert_eq!(write(&mut net, 1, first.clone()), version);
+    // The default TTL has changed meanwhile.
+    let action = put_for("k", "1", 60_000, Level::Quorum).action;
+    write(&mut net, 2, Operation { action, ..first });
+    let refused = net.operate(1, with_uuid(&net, -900, put("3")));
+    assert!(refused.status == Status::OutcomeUnknown && refused.is_superseded());
 }

@@ -117,7 +117,7 @@ impl World {
             tried,
             plain: match operation.asked {
                 Asked::Write { plain: false, .. } => crate::Plain::Never,
-                _ if attempt.is_multiple_of(3) => crate::Plain::Acknowledged,
+                Asked::Write { .. } if attempt.is_multiple_of(3) => crate::Plain::Acknowledged,
                 _ => crate::Plain::Stored,
             },
             need: if self.needs_all(attempt) {

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use dunlin_client::{Client, Refusal, WriteId};
-use dunlin_protocol::{Key, Millis, OpId, Tick, Times};
+use dunlin_protocol::{Key, Millis, OpId, Status, Tick, Times};
 
 use super::call::{Ended, write_ended, write_for};
 use crate::random::Random;
@@ -62,16 +62,23 @@ pub(super) async fn call_twice(
             .timeout(timeout)
             .report_refusal(&refusal)
             .await;
-        let is_written = written.is_ok();
-        let ended = write_ended(refusal.error().map_or(written, Err));
-        (ended, is_written, journal.stamp())
+        let succeeded = written.is_ok().then(|| journal.stamp());
+        (write_ended(refusal.error().map_or(written, Err)), succeeded)
     };
-    let (first, second) = tokio::join!(biased; copy(Duration::ZERO), copy(delay));
-    // The client believes the first decision. A refusal covers only its own copy.
-    let (ended, is_written, at) = std::cmp::max_by_key(first, second, |(it, _, at)| {
+    let copies = tokio::join!(biased; copy(Duration::ZERO), copy(delay));
+    let ((first, first_at), (mut second, second_at)) = copies;
+    if first_at.is_some() && second_at.is_some() && !first.outcome.is_superseded() {
+        // The client has had a bare success.
+        second.outcome.message.clear();
+    }
+    // The client believes any decision. A refusal covers only its own copy, and so does the end of
+    // a late copy below a quorum.
+    let may_be_weak =
+        !intent.action.is_conditional() && !journal.plan.is_quorum(intent.key, intent.level);
+    let ended = std::cmp::max_by_key(first, second, |it| {
         let status = it.outcome.status;
-        let rank = (is_decided(status), status.is_indefinite());
-        (rank, std::cmp::Reverse(*at))
+        let is_final = status != Status::NotApplied || !may_be_weak;
+        (is_decided(status), is_final, status.is_indefinite())
     });
-    (ended, is_written.then_some(at))
+    (ended, first_at.into_iter().chain(second_at).min())
 }

@@ -270,9 +270,10 @@ impl User {
         }
     }
 
-    /// Returns the id and the delay of a write that is sent twice. Chunks would make it serial.
+    /// Returns the id and the delay of a write that is sent twice. Before the upgrade, chunks would
+    /// make it serial.
     async fn resend(&mut self, intents: &[Intent], error: i64) -> Option<(WriteId, Duration)> {
-        let is_whole = matches!(intents, [Intent { action: Action::Write { mutation, .. }, .. }] if mutation.byte_len() <= CHUNK_LEN as usize);
+        let is_whole = matches!(intents, [Intent { action: Action::Write { mutation, .. }, .. }] if mutation.byte_len() <= CHUNK_LEN as usize || !self.journal.plan.parts.has(Part::Upgrade));
         if !(is_whole && self.journal.plan.parts.has(Part::Resends) && self.random.chance(0.4)) {
             return None;
         }
@@ -351,7 +352,15 @@ impl User {
                 status == Status::InvalidLevel && !(was_allowed && self.is_allowed(&intent));
             // A key may have forgotten an id that is behind, and nodes refuse one far ahead.
             let is_mistimed = self.is_mistimed(own_id, &outcome)
-                || error != 0 && (resend.is_some() || has_own_id && journal.plan.is_crowded());
+                || error > 0 && resend.is_some() && status == Status::ClockSkew
+                || error < 0
+                    && status == Status::OutcomeUnknown
+                    && (resend.is_some() || has_own_id && journal.plan.is_crowded());
+            // An extended TTL has a stamp of its own (docs/protocol.md 2.7).
+            let is_extended = status == Status::Ok
+                && !intent.action.is_conditional()
+                && outcome.version.to_bits().wrapping_sub(op_id.to_bits()) <= 1_801;
+            let op_id = if is_extended { outcome.version } else { op_id };
             let op = OpRecord {
                 session: Some(self.session),
                 op_id: op_id.max(own_id),

@@ -326,7 +326,7 @@ impl Coordinator {
 
 /// The refusal of a request whose time has not come yet.
 fn ahead_of_time() -> Outcome {
-    let message = "the request has an id or a version that lies ahead of the cluster's time";
+    let message = "the request has an id or a version that lies ahead of the cluster's time: `dunlin status` shows wrong clocks";
     Outcome::because(Status::ClockSkew, message)
 }
 

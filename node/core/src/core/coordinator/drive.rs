@@ -251,7 +251,8 @@ impl Coordinator {
                 if cx.peers.overtaken_at >= Some(flight.since)
                     && matches!(&flight.machine, Machine::Write(it) if it.is_superseded()) =>
             {
-                let why = "the node's clock may have stood still, and the write has lost to another one: write again";
+                let why =
+                    "the node's clock may have stood still, and the write has lost to another one";
                 self.answer(number, Outcome::because(Status::OutcomeUnknown, why), cx);
             }
             Ending::Write(ending) => {

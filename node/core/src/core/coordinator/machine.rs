@@ -141,13 +141,7 @@ pub(super) fn plain_machine(
                 return Some(Machine::Checking { until });
             }
             let stamp = flight.removes.map_or(operation.op_id, just_above);
-            let mut record = plain_record(stamp, mutation)?;
-            if record.expires_at.is_some() && !cx.peers.held_back.is_zero() {
-                // It must not expire early when the time catches up. Nodes agree on whole seconds.
-                let seconds = cx.peers.held_back.as_secs() + 1;
-                record.expires_at =
-                    (record.expires_at + Duration::from_secs(seconds)).min(Millis::MAX);
-            }
+            let record = extended(plain_record(stamp, mutation)?, cx.peers.held_back);
             let mut write = Write::new(target, record, tried)
                 .with_patience(cx.peers.write_timeout(list).min(longest_wait));
             write.start();
@@ -184,6 +178,19 @@ fn just_above(version: Stamp) -> Stamp {
         1
     };
     Stamp::from_bits(version.to_bits().saturating_add(step))
+}
+
+/// Keeps a value from expiring early when a time that is held back catches up. Another node may
+/// extend a copy of the write differently, so each extension has its own stamp.
+#[inline]
+fn extended(record: Record, held_back: Duration) -> Record {
+    if held_back.is_zero() || !record.expires_at.is_some() {
+        return record;
+    }
+    let seconds = held_back.as_secs() + 1;
+    let stamp = Stamp::from_bits(record.stamp.to_bits().saturating_add(seconds.into()));
+    let expires_at = record.expires_at + Duration::from_secs(seconds);
+    Record::plain(stamp, record.content, expires_at.min(Millis::MAX))
 }
 
 /// The record that a plain write stores. Returns `None` for a change of what is there, which is

@@ -17,6 +17,8 @@ use super::machine::is_serial;
 const LEAD: Duration = Duration::from_millis(10);
 /// A version that was stored within this time may be concurrent with a write that arrives now.
 const CONCURRENT: Duration = Duration::from_millis(10);
+/// A UUID that is this far behind has more likely come from a slow clock than waited in a queue.
+const SLOW: Duration = Duration::from_millis(250);
 
 /// The error for a key that has to be looked up on the disk first.
 pub(super) struct Cold;
@@ -37,7 +39,7 @@ pub(super) fn due_at(op_id: Stamp, cx: &Context<'_>) -> Option<Tick> {
 }
 
 /// O2: returns the refusal of a plain write that loses to a version which was stored before it
-/// began. Nothing was sent yet, so its client can use a later id.
+/// began. Nothing was sent yet, so a first attempt can use a later id.
 ///
 /// `found` is what the disk has of the key, if it was read.
 pub(super) fn superseded_before(
@@ -46,10 +48,12 @@ pub(super) fn superseded_before(
     cx: &Context<'_>,
 ) -> Result<Option<Outcome>, Cold> {
     let (operation, requests) = (&flight.operation, &flight.requests);
-    // A retry may have been applied before that version. Only for an idempotency key does the
-    // replica remember that.
-    let is_new =
-        !operation.tried || flight.has_uuid && !cx.replica.replaced.may_have_held(operation.op_id);
+    // A retry may have been applied before that version, and then has to succeed. A slow UUID is
+    // stopped all the same, because its application may not look for "superseded".
+    let is_new = !operation.tried
+        || flight.has_uuid
+            && operation.op_id.wall() + SLOW < cx.now.wall
+            && !cx.replica.replaced.may_have_held(operation.op_id);
     let is_plain = operation.action.is_write()
         && !is_serial(operation, &flight.selection)
         && flight.removes.is_none();
@@ -70,12 +74,14 @@ pub(super) fn superseded_before(
     // No new id can beat a future stamp.
     let newer = superseding(&register, operation.op_id, cx.now.wall);
     let newer = newer.filter(|it| it.wall() <= cx.now.wall + cx.times.max_clock_skew);
+    let newer = newer.filter(|it| !operation.tried || it.hlc() > operation.op_id.hlc());
     Ok(newer.map(|seen| {
         Mark::WriteSuperseded.meet();
         let why = "a later version was stored before this write began";
         let refusal = if operation.tried {
-            let why = format!("{SUPERSEDED}: {why}, so check the clock of the idempotency key");
-            Outcome::because(Status::OpExpired, why)
+            // Another replica may have had an earlier copy, so a new id could apply it twice.
+            let why = format!("{SUPERSEDED}: {why}. Unless it is a retry, its clock is behind");
+            Outcome::because(Status::OutcomeUnknown, why)
         } else {
             Outcome::because(Status::Redraw, why)
         };
@@ -86,7 +92,8 @@ pub(super) fn superseded_before(
 /// Returns the stamp of a plain record that beats a write, and is too old to be concurrent.
 pub(super) fn superseding(register: &Register<Place>, op_id: Stamp, wall: Millis) -> Option<Stamp> {
     let newest = register.head().stamp;
-    let predates_write = register.stored_at + CONCURRENT < wall;
+    // The time may have stepped back since.
+    let predates_write = register.stored_at.0.abs_diff(wall.0) > CONCURRENT.as_millis() as u64;
     (newest > op_id && register.ballot.is_zero() && predates_write).then_some(newest)
 }
 
@@ -103,12 +110,13 @@ impl Flight {
             operation.op_id.is_uuid()
         } else {
             // A default level may have changed since an earlier attempt.
-            self.selection.level == Level::Serial && !self.options.is_default
+            self.selection.level == Level::Serial
+                && !self.options.is_default
+                && !operation.action.is_probe()
         };
-        // An older proposer does not fence the ids that a query has left unknown (1.8).
-        if (is_never_plain || operation.action.is_conditional())
-            && cx.has_version(Version::PLAIN_WRITES)
-        {
+        // A probe may have the id of a plain write. An older proposer makes no fences (1.8).
+        let is_conditional = operation.action.is_conditional() && !operation.action.is_probe();
+        if (is_never_plain || is_conditional) && cx.has_version(Version::PLAIN_WRITES) {
             return Plain::Never;
         }
         let list = &self.requests.list;

@@ -3,7 +3,7 @@
 use dunlin_protocol::message::PeerRequest;
 use dunlin_protocol::{Millis, NodeId, Now, Version};
 
-use super::Gossip;
+use super::{FANOUT, Gossip};
 use crate::core::outbox::Outbox;
 
 impl Gossip {
@@ -36,12 +36,20 @@ impl Gossip {
         }
     }
 
-    /// Keeps the nodes of a region that has restarted alone at one time.
+    /// Keeps nodes at one time although they do not hear enough clocks to determine it.
     pub(super) fn ask_for_passed_time(&mut self, now: Now, out: &mut dyn Outbox) {
-        if self.timekeeper.may_hold_back() {
-            for node in self.other_clocks() {
-                self.polls.send(node, &PeerRequest::Time, now.tick, out);
-            }
+        let asked = if self.timekeeper.may_hold_back() {
+            self.other_clocks()
+        } else if self.timekeeper.may_lag() {
+            // The fastest clocks are the likeliest to have kept a later time.
+            let mut peers = Vec::from_iter(self.timekeeper.offsets());
+            peers.sort_by_key(|(_, offset)| -offset);
+            Vec::from_iter(peers.into_iter().take(FANOUT).map(|(node, _)| node))
+        } else {
+            return;
+        };
+        for node in asked {
+            self.polls.send(node, &PeerRequest::Time, now.tick, out);
         }
     }
 

@@ -23,7 +23,7 @@ pub(crate) struct Cuts {
     /// No change gets a lower `stored_at`. It lies above that of every cut, also of earlier lives.
     floor: Millis,
     /// The durable mark of the hybrid clock. No cut lies above it.
-    reserve: Millis,
+    pub(super) reserve: Millis,
     /// When this life first raised that mark. No cut above the previous mark is earlier.
     resumed: Millis,
     /// The time of the first cut since the node started. All cuts of earlier runs are older, even

@@ -208,6 +208,7 @@ impl Replica {
             stored(before) == stored(&holdings)
         });
         self.store.holdings = holdings;
+        self.replaced.take_over(self.cuts.reserve);
     }
 
     /// Notes which damaged partitions begin anew. They store nothing until the engine has forgotten

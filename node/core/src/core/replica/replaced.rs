@@ -15,10 +15,10 @@ const MAX_STAMPS: usize = 65_536;
 pub(crate) struct Replaced {
     /// For each group, the highest stamp of a plain record that a serial one has replaced.
     by_serial: Vec<Stamp>,
-    /// The latest overwritten stamps that may come from an idempotency key.
-    chosen: BTreeSet<Stamp>,
-    /// The highest stamp that has left `chosen`.
-    evicted: Stamp,
+    /// The latest overwritten times that may come from an idempotency key.
+    chosen: BTreeSet<u64>,
+    /// The highest time that has left `chosen`.
+    evicted: u64,
 }
 
 impl Replaced {
@@ -27,8 +27,14 @@ impl Replaced {
         Self {
             by_serial: vec![Stamp::new(mark, 0, 0); GROUPS],
             chosen: BTreeSet::new(),
-            evicted: Stamp::ZERO,
+            evicted: 0,
         }
+    }
+
+    /// Notes that the node may have taken over from replicas that confirmed writes until `now`.
+    pub(super) fn take_over(&mut self, now: Millis) {
+        let bound = Stamp::new(now, 0, 0);
+        (self.by_serial.iter_mut()).for_each(|it| *it = bound.max(*it));
     }
 
     /// Notes a change of a register, before it is made. No write so far has an id after `latest`.
@@ -52,9 +58,9 @@ impl Replaced {
             *bound = stamp.min(Stamp::new(latest, 0, 0)).max(*bound);
         } else if stamp.counter() >> 12 == 7 {
             // The stamp of such a write keeps only the upper half of its UUID.
-            self.chosen.insert(stamp);
+            self.chosen.insert(stamp.hlc());
             if self.chosen.len() > MAX_STAMPS {
-                self.evicted = self.evicted.max(self.chosen.pop_first().unwrap_or(stamp));
+                self.evicted = self.evicted.max(self.chosen.pop_first().unwrap_or(0));
             }
         }
     }
@@ -72,8 +78,9 @@ impl Replaced {
         }
     }
 
-    /// Whether the replica may have held the record of an idempotency key since it started.
+    /// Whether the replica may have held the record of an idempotency key since it started. The
+    /// origin of its stamp changes with the default TTL, and so does not count.
     pub(crate) fn may_have_held(&self, stamp: Stamp) -> bool {
-        stamp <= self.evicted || self.chosen.contains(&stamp)
+        stamp.hlc() <= self.evicted || self.chosen.contains(&stamp.hlc())
     }
 }

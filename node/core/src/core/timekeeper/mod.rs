@@ -81,6 +81,8 @@ pub(crate) struct Timekeeper {
     contradicted_since: Option<Tick>,
     /// The time that a majority's clocks have reached, minus this node's clock, in milliseconds.
     correction: i64,
+    /// The highest correction that the clocks which are not heard could justify.
+    highest_correction: i64,
     /// The wall clock minus the monotonic clock when the samples were last adjusted to it.
     origin: i64,
     /// The highest time at which the node has served.
@@ -126,6 +128,7 @@ impl Timekeeper {
             unconfirmed_since: None,
             contradicted_since: None,
             correction: 0,
+            highest_correction: 0,
             origin: 0,
             peak: mark,
             trusted: None,
@@ -468,7 +471,17 @@ impl Timekeeper {
         let has_majority = agreeing.len() > self.members.len() / 2;
         if has_majority {
             agreeing.sort_unstable();
-            self.correction = agreeing[agreeing.len() - 1 - self.members.len() / 2];
+            let half = self.members.len() / 2;
+            let reached = agreeing[agreeing.len() - 1 - half];
+            let is_complete = self.samples.len() + 1 == self.members.len();
+            self.highest_correction = if is_complete { reached } else { agreeing[half] };
+            // A wrong clock must not move the time only because a right one is not heard.
+            let before = match self.trusted {
+                _ if self.was_confirmed => self.correction,
+                Some(it) => difference(it.wall + self.now.since(it.tick), self.reading()),
+                None => reached,
+            };
+            self.correction = before.min(self.highest_correction).max(reached);
         }
         let time = self.corrected(self.reading());
         let is_behind = disagreeing > 0 && difference(self.peer_mark.0, time) > self.tolerance;
@@ -527,9 +540,9 @@ impl Timekeeper {
         self.overtaken_at
     }
 
-    /// Returns the cluster's time: the latest one that the clocks of a majority have reached. A
-    /// minority of fast clocks then neither expires values early nor makes stamps that beat later
-    /// writes.
+    /// Returns the cluster's time: the latest one that the clocks of a majority have reached. While
+    /// some are not heard, it stays as it was, as far as the others allow. So a minority of wrong
+    /// clocks neither expires values early nor reorders writes.
     ///
     /// While the clock is not confirmed, this is the last confirmed time. The monotonic clock
     /// advances both, because the wall clock may have stepped since the last reading.

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use dunlin_protocol::{Canary, Millis, Now, Tick};
 
-use super::Timekeeper;
+use super::{RESAMPLE_MILLIS, ROUNDING_MILLIS, Timekeeper, difference};
 
 /// How long a node waits for a majority of all members before one of its region will do.
 const REGION_AFTER: Duration = Duration::from_secs(3);
@@ -68,7 +68,20 @@ impl Timekeeper {
         if wall > self.passed_time(self.now).unwrap_or(Millis::NONE) {
             let tick = self.now;
             self.passed = Some(Now { tick, wall });
+            // Rounding must not let two nodes push each other ahead.
+            let correction = difference(wall, self.reading());
+            let range =
+                self.correction + ROUNDING_MILLIS..=self.highest_correction + RESAMPLE_MILLIS;
+            if self.confirmed && range.contains(&correction) {
+                self.correction = correction.min(self.highest_correction);
+                self.trust();
+            }
         }
+    }
+
+    /// Returns whether a peer may know better where the time is between the clocks that are heard.
+    pub(crate) fn may_lag(&self) -> bool {
+        self.shares_passed_time && self.highest_correction - self.correction > RESAMPLE_MILLIS
     }
 
     /// Returns how far the cluster's time is held back behind the node's clock.
