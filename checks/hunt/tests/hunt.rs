@@ -146,9 +146,10 @@ fn interrupt(arguments: &[&str], signal: Signal) -> (Option<i32>, String) {
     let piped = command.stdout(Stdio::piped()).stderr(Stdio::piped());
     let mut hunt = piped.args(arguments).spawn().expect("runs");
     // Nobody reads the rest of a trace, so its seed cannot end.
-    let first = match arguments.contains(&"--trace") {
-        true => hunt.stderr.as_mut().expect("piped").read_exact(&mut [0]),
-        false => hunt.stdout.as_mut().expect("piped").read_exact(&mut [0]),
+    let first = if arguments.contains(&"--trace") {
+        hunt.stderr.as_mut().expect("piped").read_exact(&mut [0])
+    } else {
+        hunt.stdout.as_mut().expect("piped").read_exact(&mut [0])
     };
     first.expect("it prints");
     kill(Pid::from_raw(hunt.id() as i32), signal).expect("it runs");

@@ -80,9 +80,10 @@ fn operations_that_have_timed_out_do_not_hold_up_a_slow_link_between_nodes() {
                 let put = client.put(&key, 1).consistency(Level::All).timeout(timeout);
                 let get = client.get(&key).consistency(Level::All).timeout(timeout);
                 flood.spawn_local(async move {
-                    match is_write {
-                        true => put.await.is_err(),
-                        false => get.await.is_err(),
+                    if is_write {
+                        put.await.is_err()
+                    } else {
+                        get.await.is_err()
                     }
                 });
             }

@@ -115,9 +115,10 @@ fn a_session_finds_a_write_in_flight_in_scans_and_for_evicted_keys() {
             }
             let reader = us.resume_session(&reader.session_token())?;
             net.reconnect(EU);
-            let found = match is_scan {
-                true => values(&reader).await?.pop(),
-                false => reader.get("cart").consistency(Session).text().await?,
+            let found = if is_scan {
+                values(&reader).await?.pop()
+            } else {
+                reader.get("cart").consistency(Session).text().await?
             };
             assert_eq!(found.as_deref(), Some("new"));
             Ok(())

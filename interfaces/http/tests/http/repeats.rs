@@ -185,7 +185,7 @@ async fn an_old_idempotency_key_is_refused_as_superseded_with_serial_off() {
     http.send("PUT", "/v1/keyspaces/off", &[JSON], br#"{"serial": "off"}"#)
         .expect(204);
     http.send("PUT", "/v1/kv/off/a", &[], b"1").expect(204);
-    std::thread::sleep(Duration::from_millis(100));
+    tokio::time::sleep(Duration::from_millis(100)).await;
     let id = uuid(&client, Duration::from_secs(2), 1);
     let lost = http.send("PUT", "/v1/kv/off/a", &[("Idempotency-Key", &id)], b"2");
     let it = lost.expect(504).json();

@@ -144,12 +144,16 @@ impl Round {
                 ),
                 _ => (Part::Partitions, Fault::cut_off(names[0]).lasting(length)),
             };
-            self.add(part, Scope::Named, fault.at(begins));
             // Some nodes of the region restart meanwhile, or all of them.
             let share = random.weighted(&[(2, 0.0), (1, 0.5), (1, 1.0)]);
             let at = random.duration(begins, begins + length / 2);
             // They may boot with the same wrong clock, as from one time server.
-            let ahead = random.weighted(&[(2, 0), (1, 4_000), (1, 30_000)]);
+            let ahead = random.weighted(&[(3, 0), (2, 8_000), (1, 30_000)]);
+            // A region takes some seconds to serve alone.
+            let serves = share > 0.0 && ahead > 0 && part == Part::Partitions;
+            let length = length + Duration::from_secs(if serves { 8 } else { 0 });
+            let fault = if serves { fault.lasting(length) } else { fault };
+            self.add(part, Scope::Named, fault.at(begins));
             for node in 1..=layout.founders {
                 if layout.machines[node - 1] == names[0] && random.chance(share) {
                     if ahead > 0 {

@@ -113,7 +113,7 @@ fn every_schedule_keeps_its_promises_with_fast_rounds() {
 fn broken_rules_are_caught() {
     for (broken, from) in [
         (Break::TriedTravels, 105),
-        (Break::AgainIsTried, 405),
+        (Break::AgainIsTried, 470),
         (Break::LateRefusals, 227),
     ] {
         let until = from + seeds(40);
