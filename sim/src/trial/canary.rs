@@ -41,10 +41,10 @@ fn catchers(canary: Canary) -> &'static [Invariant] {
         Canary::RecoverEvictsStrangers => &[Invariant::RecoverIsRight],
         Canary::RefusalLeavesProposal => &[Invariant::RefusalsHold],
         Canary::ResendGetsNewId => &[Invariant::Linearizable],
-        Canary::RegionTrustsItsClock
-        | Canary::SupersededIsHidden
-        | Canary::IdsLeadTheClock
-        | Canary::LateCopyIsApplied => &[Invariant::LaterWins],
+        Canary::RegionTrustsItsClock => &[Invariant::LaterWins, Invariant::TimeHolds],
+        Canary::SupersededIsHidden | Canary::IdsLeadTheClock | Canary::LateCopyIsApplied => {
+            &[Invariant::LaterWins]
+        }
         Canary::OldHomeReturns => &[Invariant::OldHomeStaysOut],
         Canary::ReadIgnoresClaim | Canary::CommitIgnoresAbort | Canary::RecoveryDropsWrites => {
             &[Invariant::Serializable]

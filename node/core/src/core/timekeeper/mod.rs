@@ -412,8 +412,9 @@ impl Timekeeper {
         };
         // A slow round trip corrects only what it disproves, and a first one never moves the time
         // ahead by what may be its own delay.
+        let is_within = |old: i64| (old - offset).abs() <= error + ROUNDING_MILLIS;
         let (kept, precision) = match before {
-            Some(it) if it.precision + (it.offset - offset).abs() < error => {
+            Some(it) if it.precision < error && is_within(it.offset) => {
                 (it.offset, it.precision + 1)
             }
             None if (0..=error).contains(&offset) => (0, error),

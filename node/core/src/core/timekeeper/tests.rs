@@ -44,6 +44,21 @@ fn a_clock_that_is_ahead_goes_by_the_others() {
 }
 
 #[test]
+fn a_retransmission_in_one_direction_does_not_move_the_time() {
+    // The peer reads its clock at the very start of the round trip, or at its end.
+    for read_at in [1_000, 1_150] {
+        let mut keeper = keeper(3, at(0, 100_000));
+        keeper.read(at(2, 100_002));
+        keeper.sample(NodeId(2), Millis(100_101), Tick(0));
+        keeper.sample(NodeId(3), Millis(100_401), Tick(0));
+        let now = at(1_150, 101_150);
+        keeper.read(now);
+        keeper.sample(NodeId(2), Millis(100_100 + read_at), at(1_000, 0).tick);
+        assert_eq!(keeper.time(now), Millis(101_250));
+    }
+}
+
+#[test]
 fn a_single_node_trusts_itself() {
     assert!(keeper(1, at(0, 5)).confirmed());
 }
