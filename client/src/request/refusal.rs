@@ -28,7 +28,7 @@ pub struct Refusal(Arc<Mutex<Option<Error>>>);
 
 impl Refusal {
     /// Returns the refusal, if the write is in doubt only because of earlier calls with its id.
-    /// Also returns that of a quota or a value limit, for which the client has ruled them out.
+    /// Also returns a quota or value limit error, for which the client has ruled them out.
     pub fn status(&self) -> Option<Status> {
         self.error().map(|it| it.status())
     }

@@ -24,7 +24,7 @@ from .trial import Trial
 
 JSON = {"content-type": "application/json"}
 NO_LENGTH = "the value may be truncated: make the proxy pass on `Content-Length`"
-# Levels that spare a write the majority or the ocean. An idempotency key would bring both back.
+# Levels that need no majority or cross-region round trip. An idempotency key would need both.
 _NEAR_LEVELS = ("one", "1", "local-one", "local-quorum", "session", "bounded")
 # An id lasts two minutes, which a larger upload may outlast.
 _MAX_BYTES_WITH_ID = 16 << 20
@@ -149,7 +149,7 @@ class Scope:
     def trial(
         self, item: Item, level: Level | None, op_id: str | None = None, size: int | None = 0
     ) -> Trial:
-        """Begins an item. `size` is that of an upload, or `None` if it is not known."""
+        """Begins an item. `size` is the upload's length, or `None` if it is not known."""
         if item.op == "get":
             return Trial(self.pin, item.key, False)
         if op_id is not None:

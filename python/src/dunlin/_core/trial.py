@@ -12,7 +12,7 @@ from .pin import Pin
 # The cluster has decided these for the id, so they also speak of earlier attempts.
 # `OP_ID_REUSED` does not: an old node says it of an applied write after the default TTL changed.
 _DECIDED = ("PRECONDITION_FAILED", "NOT_A_NUMBER", "NOT_APPLIED")
-# The time in the id is too far from that of the cluster, or before the key's version.
+# The time in the id is too far from the cluster's time, or before the key's version.
 WRONG_TIME = ("CLOCK_SKEW", "OP_EXPIRED", "REDRAW")
 
 

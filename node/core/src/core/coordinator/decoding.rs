@@ -16,7 +16,7 @@ pub(crate) struct Request {
     pub(crate) fresh: Option<Tick>,
     /// Whether it is a write that its client cannot retry, because it came without an id.
     pub(crate) lacks_id: bool,
-    /// Whether it came with a UUID, whose time is that of the application's clock.
+    /// Whether it came with a UUID, whose time comes from the application's clock.
     pub(crate) has_uuid: bool,
     /// The version of a field that a delete removes. Later versions stay (docs/protocol.md 2.14).
     pub(crate) removes: Option<Stamp>,
