@@ -116,7 +116,9 @@ def test_a_superseded_key_is_never_replaced(
     cluster: Cluster, flaky: Client, network: Any, unserial: str
 ) -> None:
     def overtake(request: httpx.Request) -> httpx.Response:
-        time.sleep(0.3)
+        made = seconds(request.headers["idempotency-key"])
+        while seconds(other.new_idempotency_key()) < made + 0.5:
+            time.sleep(0.1)
         other.put("a", "other", level="all")
         # A node takes a more recent version for a concurrent write.
         time.sleep(0.1)

@@ -138,14 +138,36 @@ impl Call<'_> {
         timeout: Duration,
         first: Option<Box<FirstAttempt>>,
     ) -> Ended {
+        // All attempts must make the same record, even if the setting changes meanwhile. So this is
+        // not left to the nodes.
+        let has_default = self.draft.has_default_ttl && self.action.is_write();
+        let known = has_default.then(|| topology.keyspace(keyspace)).flatten();
+        let mut ttl = known.map_or(0, |it| it.ttl_millis);
+        let (mut timeout, mut first) = (timeout, first);
+        loop {
+            let sending = self.send_with(ttl, keyspace, topology, timeout, first.take());
+            let ended = sending.await;
+            // Before version 5, a default TTL is not marked. The first attempt may have come from a
+            // client that already marks it, and then matches the write without a TTL.
+            if ttl == 0 || ended.outcome.status != Status::OpIdReused {
+                return ended;
+            }
+            (ttl, timeout) = (0, self.left());
+        }
+    }
+
+    async fn send_with(
+        self,
+        default_ttl: u64,
+        keyspace: KeyspaceId,
+        topology: &Topology,
+        timeout: Duration,
+        first: Option<Box<FirstAttempt>>,
+    ) -> Ended {
         let (draft, core) = (self.draft, &self.draft.client.core);
         let mut action = self.action.clone();
-        if let Action::Write { mutation, .. } = &mut action
-            && draft.has_default_ttl
-        {
-            // All attempts must make the same record, even if the setting changes meanwhile. So
-            // this is not left to the nodes.
-            match topology.keyspace(keyspace).map_or(0, |k| k.ttl_millis) {
+        if let Action::Write { mutation, .. } = &mut action {
+            match default_ttl {
                 0 => {}
                 ttl if self.op_id.is_zero() => mutation.expire_new(ttl),
                 ttl => mutation.expire_by_default(ttl, core.names().version()),

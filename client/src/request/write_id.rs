@@ -13,6 +13,8 @@ use crate::error::Error;
 
 /// Steps of a stamp's counter per microsecond.
 const STEPS: u64 = 32;
+/// The start of a basis from cluster version 5 on.
+const VERSION_5: &str = "v5-";
 
 /// The id that a remote client has generated for one write, from the cluster's time.
 #[derive(Clone, Copy, Debug)]
@@ -20,6 +22,8 @@ const STEPS: u64 = 32;
 pub struct WriteId {
     op_id: OpId,
     default_ttl_millis: u64,
+    /// Whether the rules of version 5 apply. The id decides that, so that all its copies agree.
+    has_version_5: bool,
     /// The name's [`renames`] before the id was generated, or 0 if none was recent.
     renames: u64,
     /// Its age on arrival, by its owner's monotonic clock.
@@ -36,6 +40,8 @@ impl WriteId {
         let parsed = || {
             let (micros, rest) = text.split_once('.')?;
             let (random, basis) = rest.split_once('.').filter(|it| it.0.len() == 16)?;
+            let has_version_5 = basis.starts_with(VERSION_5);
+            let basis = basis.strip_prefix(VERSION_5).unwrap_or(basis);
             let (ttl, renames) = basis.split_once('-').unwrap_or((basis, "0"));
             let micros: u64 = micros.parse().ok()?;
             let millis = Some(micros / 1_000).filter(|it| (1..Millis::MAX.0).contains(it))?;
@@ -43,6 +49,7 @@ impl WriteId {
             Some(Self {
                 op_id: stamp(hlc, u64::from_str_radix(random, 16).ok()?),
                 default_ttl_millis: ttl.parse().ok()?,
+                has_version_5,
                 renames: renames.parse().ok()?,
                 elapsed: elapsed.min(Times::default().op_lifetime),
                 arrived: Instant::now(),
@@ -73,17 +80,19 @@ impl WriteId {
     /// Returns the basis for new ids in the client's keyspace.
     pub fn basis(client: &Client) -> String {
         let (names, name) = (client.core.names(), client.keyspace());
+        let has_version_5 = names.version() >= Version::PLAIN_WRITES;
+        let start = if has_version_5 { VERSION_5 } else { "" };
         let Some(keyspace) = names
             .holder(name)
             .and_then(|id| names.topology.keyspace(id))
         else {
-            return "0".to_owned();
+            return format!("{start}0");
         };
         let now = client.cluster_time().unwrap_or(Millis::NONE);
         if names.former_holders(name).any(|it| it.may_cover(now)) {
-            format!("{}-{}", keyspace.ttl_millis, renames(&names, name))
+            format!("{start}{}-{}", keyspace.ttl_millis, renames(&names, name))
         } else {
-            keyspace.ttl_millis.to_string()
+            format!("{start}{}", keyspace.ttl_millis)
         }
     }
 
@@ -105,7 +114,7 @@ impl WriteId {
 
     /// Whether every attempt stores the same record. Before version 5, a node may give each
     /// attempt its own chunks.
-    pub(super) fn stays_plain(action: &Action, version: Version) -> bool {
+    fn stays_plain(self, action: &Action) -> bool {
         let is_chunked = matches!(
             action,
             Action::Write {
@@ -113,7 +122,7 @@ impl WriteId {
                 ..
             }
         );
-        !action.is_conditional() && (!is_chunked || version >= Version::PLAIN_WRITES)
+        !action.is_conditional() && (!is_chunked || self.has_version_5)
     }
 
     /// Returns the default TTL of all attempts, unless this node has yet to learn of a rename.
@@ -135,7 +144,7 @@ impl WriteId {
         {
             mutation.expire_new(ttl);
         }
-        draft.is_plain = Self::stays_plain(action, draft.client.cluster_version());
+        draft.is_plain = self.stays_plain(action);
         if !draft.is_plain {
             return Ok(self.op_id);
         }
@@ -156,7 +165,7 @@ impl WriteId {
         let origin = hash.as_bytes().first_chunk().expect("it has 32 bytes");
         let id = stamp(self.op_id.hlc(), u64::from_le_bytes(*origin));
         // Proposers take a UUID for the id of a write that never was plain.
-        let is_mistaken = id.is_uuid() && draft.client.cluster_version() >= Version::PLAIN_WRITES;
+        let is_mistaken = id.is_uuid() && self.has_version_5;
         Ok(Stamp::from_bits(
             id.to_bits() | u128::from(is_mistaken) << 62,
         ))

@@ -5,14 +5,13 @@ use std::time::Duration;
 
 use dunlin_protocol::{Millis, NodeId, Tick};
 
-/// How long an estimate is kept if later ones are lower. They may be lower only because their
-/// replies were delayed.
-const HOLD: Duration = Duration::from_secs(1);
 /// Maximum round trip that is taken into account. Longer ones come from queues, not from the
 /// network.
 const MAX_ROUND_TRIP: Duration = Duration::from_secs(2);
 /// Nanoseconds per millisecond.
 const NANOS: i128 = 1_000_000;
+/// How far two right clocks may drift apart between replies, in nanoseconds.
+const MAX_DRIFT: i128 = 100 * NANOS;
 
 /// The estimate of one node's time.
 #[derive(Clone, Copy, Debug)]
@@ -22,7 +21,6 @@ struct Sample {
     /// The shortest round trip, which slowly rises in case the route has changed.
     path: Duration,
     heard: Tick,
-    taken: Tick,
     round_trip: Duration,
     quorum: Duration,
 }
@@ -77,15 +75,14 @@ impl ClusterClock {
             measured.min(old.path + received.since(old.heard) / 1_000)
         });
         let origin = i128::from(theirs.0) * NANOS - i128::from(received.0);
-        // A delayed reply makes the estimate too low, never too high. So the highest recent
-        // estimate is the best one, unless no delay explains it: then the clock was set back.
-        let explained =
-            origin + 1..origin + received.since(sent).as_nanos().cast_signed() + 2 * NANOS;
-        let (origin, taken) = match before {
-            Some(old) if explained.contains(&old.origin) && received.since(old.taken) < HOLD => {
-                (old.origin, old.taken)
-            }
-            _ => (origin, received),
+        // A delayed reply makes the estimate too low, never too high. So a higher one stays, as far
+        // as the delay and the rounding explain the difference.
+        let delay = received.since(sent).saturating_sub(path);
+        let highest = origin + delay.as_nanos().cast_signed() + NANOS;
+        let origin = match before {
+            Some(old) if old.origin < highest + MAX_DRIFT => old.origin.clamp(origin, highest),
+            // The clock is new, or was set back.
+            _ => origin,
         };
         self.samples.insert(
             node,
@@ -93,7 +90,6 @@ impl ClusterClock {
                 origin,
                 path,
                 heard: received,
-                taken,
                 round_trip,
                 quorum: quorum.min(MAX_ROUND_TRIP),
             },
@@ -164,9 +160,12 @@ mod tests {
         // The node's clock showed 10,100 when it answered, and the answer took 500 ms to arrive.
         clock.observe(node, ms(100), ms(600), Millis(10_100), Duration::ZERO);
         assert_eq!(clock.now(node, ms(600)), Some(Millis(10_599)));
-        // After a while, a clock that was set back is believed.
-        clock.observe(node, ms(2_000), ms(2_002), Millis(5_000), Duration::ZERO);
-        assert!(clock.now(node, ms(2_002)).expect("known") < Millis(5_050));
+        // An idle client has no recent estimate to prefer.
+        clock.observe(node, ms(4_000), ms(4_400), Millis(14_000), Duration::ZERO);
+        assert!(clock.now(node, ms(4_400)) >= Some(Millis(14_395)));
+        // A prompt reply shows that the clock was set back.
+        clock.observe(node, ms(5_000), ms(5_002), Millis(14_950), Duration::ZERO);
+        assert!(clock.now(node, ms(5_002)) <= Some(Millis(14_952)));
     }
 
     #[test]

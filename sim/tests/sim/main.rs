@@ -22,6 +22,7 @@ mod regions;
 mod renames;
 mod repeat;
 mod resuming;
+mod retries;
 mod sessions;
 mod slow_nodes;
 mod sorted;

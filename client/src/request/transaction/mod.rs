@@ -168,7 +168,7 @@ impl Transact {
         let (client, deadline) = (&self.draft.client, end_of(self.draft.timeout));
         let left = || deadline.saturating_duration_since(Instant::now());
         client.require_transactions().await?;
-        let default_ttl = match &self.draft.write_id {
+        let mut default_ttl = match &self.draft.write_id {
             Some(id) => id.default_ttl(client)?,
             None => {
                 let binding = client.bind(left()).await.ok();
@@ -216,6 +216,11 @@ impl Transact {
                     Status::NotApplied | Status::Redraw | Status::OpExpired | Status::ClockSkew
                 )
             {
+                continue;
+            }
+            // The first attempt may have marked its default TTL, as in `Call::send`.
+            if default_ttl > 0 && answer.outcome.status == Status::OpIdReused {
+                default_ttl = 0;
                 continue;
             }
             let keyspace = answer.keyspace;

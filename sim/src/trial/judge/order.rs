@@ -19,9 +19,22 @@ const MARGIN: Duration = Duration::from_millis(25);
 const SAMPLES_LAST: Duration = Duration::from_secs(20);
 
 impl Case<'_> {
-    pub(super) fn check_order(self, findings: &mut Findings) {
+    fn tolerance(self) -> Duration {
         let (behind, ahead) = self.facts.right_clocks;
-        let tolerance = Duration::from_millis(ahead.abs_diff(behind)) + MARGIN;
+        Duration::from_millis(ahead.abs_diff(behind)) + MARGIN
+    }
+
+    /// Whether another write or a query may have given the key a version after a write's id.
+    pub(super) fn is_overtaken(self, write: &OpRecord) -> bool {
+        let others = self.key.ops.iter().filter(|it| !std::ptr::eq(*it, write));
+        others.filter(|it| it.mutation().is_some()).any(|it| {
+            let ended = it.asked.as_ref().map_or(it.returned, |it| it.returned);
+            it.invoked < write.returned && write.invoked < ended + self.tolerance() + write.id_lag
+        })
+    }
+
+    pub(super) fn check_order(self, findings: &mut Findings) {
+        let tolerance = self.tolerance();
         let writes = || self.key.ops.iter().filter(|it| it.written().is_some());
         for earlier in writes() {
             let sightings = self.sightings(earlier);
@@ -89,7 +102,9 @@ impl Case<'_> {
                 .is_some_and(|at| at <= earlier.returned);
         let is_hidden = !earlier.is_at_quorum || self.may_be_lost(earlier, later.returned);
         // Older versions hold no region's time back, and their batches cannot say "superseded".
-        let is_old = earlier.invoked < self.facts.upgraded_at;
-        is_old || (is_slow || is_misled) && (is_hidden || later.outcome.is_superseded())
+        if earlier.invoked < self.facts.upgraded_at {
+            return is_slow || is_misled || wrong > 0;
+        }
+        (is_slow || is_misled) && (is_hidden || later.outcome.is_superseded())
     }
 }

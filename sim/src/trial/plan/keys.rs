@@ -32,7 +32,7 @@ pub(in crate::trial) enum Usage {
     Plain,
     /// A serial write, and then plain and serial ones at quorum and above. All are linearizable.
     Mixed,
-    /// Plain and serial writes of all levels.
+    /// Plain and serial writes of all levels. In a group, they begin as with `Brief`.
     Loose,
     /// Plain writes at a quorum, and from some time on serial ones, too.
     Turning,
@@ -84,7 +84,11 @@ impl Plan {
     pub(super) fn add_group(&mut self, random: &mut Random) {
         let usages = [(); GROUP].map(|()| match self.parts.has(Part::Plain) {
             false => Usage::Serial,
-            true if self.parts.has(Part::Serial) && random.chance(0.6) => Usage::Brief,
+            true if self.parts.has(Part::Serial) && random.chance(0.6) => {
+                // A late copy of a write below a quorum may find that its key has become serial.
+                let is_loose = self.parts.has(Part::Resends) && random.chance(0.5);
+                if is_loose { Usage::Loose } else { Usage::Brief }
+            }
             true => Usage::Plain,
         });
         self.groups.push(self.keys.len()..self.keys.len() + GROUP);

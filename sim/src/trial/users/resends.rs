@@ -29,9 +29,19 @@ pub(super) fn id_error(random: &mut Random) -> i64 {
 }
 
 /// Generates a write id as docs/reference/clients.md describes, and adds an error to it. A client
-/// that is ahead therefore adds its error to the stamps that it has seen.
-pub(super) fn write_id(client: &Client, error: i64, random: &mut Random) -> Option<WriteId> {
-    let time = (client.cluster_time()?.0 * 1_000).max(WriteId::floor(client) + 1);
+/// that is ahead therefore adds its error to the stamps that it has seen. A process that has just
+/// started has seen none.
+pub(super) fn write_id(
+    client: &Client,
+    (error, has_started): (i64, bool),
+    random: &mut Random,
+) -> Option<WriteId> {
+    let floor = if has_started {
+        0
+    } else {
+        WriteId::floor(client)
+    };
+    let time = (client.cluster_time()?.0 * 1_000).max(floor + 1);
     let time = time.saturating_add_signed(error * 1_000);
     let text = format!("{time}.{:016x}.{}", random.next(), WriteId::basis(client));
     WriteId::parse(&text, Duration::ZERO).ok()

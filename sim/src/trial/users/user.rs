@@ -280,8 +280,9 @@ impl User {
         let wall = EPOCH + self.journal.net.elapsed();
         Box::pin(resends::refresh_time(&self.client, wall)).await;
         let mean = Duration::from_millis(self.random.weighted(&[(2, 2), (3, 100), (1, 1_500)]));
+        let has_started = intents[0].level == Level::Quorum.into() && self.random.chance(0.3);
         Some((
-            resends::write_id(&self.client, error, &mut self.random)?,
+            resends::write_id(&self.client, (error, has_started), &mut self.random)?,
             self.random.exponential(mean),
         ))
     }
@@ -365,6 +366,7 @@ impl User {
                 session: Some(self.session),
                 op_id: op_id.max(own_id),
                 has_own_id: has_own_id || resend.is_some(),
+                id_lag: Duration::from_millis(error.min(0).unsigned_abs()),
                 first_success,
                 attempts,
                 // Stamps run ahead of the time by some nanoseconds.

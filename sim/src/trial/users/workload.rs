@@ -300,9 +300,12 @@ impl Workload {
             }
             Usage::Lock => unreachable!("no burst has the lock"),
             Usage::Plain => false,
-            Usage::Mixed | Usage::Loose => true,
+            Usage::Mixed => true,
+            Usage::Loose if self.journal.round().hot.contains(&key) => true,
             Usage::Turning => now >= self.journal.round().length / 3,
-            Usage::Brief => now >= burst.at + self.journal.plan.think * 3 * (key % 5) as u32,
+            Usage::Brief | Usage::Loose => {
+                now >= burst.at + self.journal.plan.think * 3 * (key % 5) as u32
+            }
         };
         if has_turned {
             let level = random.weighted(&[(weak, Level::One), (6, Quorum), (1, All), (3, Serial)]);

@@ -384,6 +384,10 @@ pub(super) fn check_version(consistency: Consistency, cx: &Context<'_>) -> Resul
 /// Lets a write whose id the application chose go the plain way. Its stamp then depends on what it
 /// writes. So the same write has the same stamp again, and no stamp names two records.
 fn make_plain(operation: &mut Operation) {
+    // Attempts on both sides of an upgrade differ in the mark of a default TTL.
+    if let Action::Write { mutation, .. } = &mut operation.action {
+        *mutation = mutation.unmarked();
+    }
     let write = rmp_serde::to_vec(&(operation.op_id, &operation.action)).expect("memory takes it");
     let origin = blake3::hash(&write)
         .as_bytes()

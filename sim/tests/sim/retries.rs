@@ -1,0 +1,52 @@
+//! Copies of a write that meet different cluster versions.
+
+use std::time::Duration;
+
+use dunlin_client::{Setting, WriteId};
+use dunlin_sim::Cluster;
+
+fn cluster() -> Cluster {
+    Cluster::new(3).version(4).steady().seeds(0..1)
+}
+
+#[test]
+fn a_write_id_names_one_write_on_both_sides_of_an_upgrade() {
+    cluster().run(async |net| {
+        let client = net.client().await?;
+        let mut writes = Vec::new();
+        for key in 0..16_u64 {
+            // Late in a millisecond, a quarter of all stamps look like UUIDs.
+            let time = client.confirm_time().await?.0 * 1_000 + 900;
+            let text = format!("{time}.{key:016x}.{}", WriteId::basis(&client));
+            let value = vec![7; if key == 0 { 300 << 10 } else { 1 }];
+            let id = WriteId::parse(&text, Duration::ZERO)?;
+            let first = id.attach(client.put(key, value.clone())).await?;
+            writes.push((key, id, value, first.version));
+        }
+        net.upgrade().await;
+        client.refresh_topology().await?;
+        for (key, id, value, version) in writes {
+            assert_eq!(id.attach(client.put(key, value)).await?.version, version);
+        }
+        Ok(())
+    });
+}
+
+/// A first attempt without a TTL leaves the same fingerprint as one with a marked default.
+#[test]
+fn a_retry_with_an_unmarked_default_ttl_is_recognized() {
+    cluster().run(async |net| {
+        let client = net.client().await?;
+        let (single, both) = (client.draw_op_id(), client.draw_op_id());
+        let transact = |value| client.transact([client.put("b", value)]).op_id(both);
+        let first = client.put("a", 1).op_id(single).await?;
+        let results = transact(1).await?;
+        let day = Setting::Ttl(86_400_000);
+        client.alter_keyspace("default", &[day]).await?;
+        assert_eq!(client.put("a", 1).op_id(single).await?, first);
+        assert_eq!(transact(1).await?, results);
+        assert!(client.put("a", 2).op_id(single).await.is_err());
+        assert!(transact(2).await.is_err());
+        Ok(())
+    });
+}
