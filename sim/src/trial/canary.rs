@@ -41,7 +41,7 @@ fn catchers(canary: Canary) -> &'static [Invariant] {
         Canary::RecoverEvictsStrangers => &[Invariant::RecoverIsRight],
         Canary::RefusalLeavesProposal => &[Invariant::RefusalsHold],
         Canary::ResendGetsNewId => &[Invariant::Linearizable],
-        Canary::RegionTrustsItsClock => &[Invariant::LaterWins, Invariant::TimeHolds],
+        Canary::RegionTrustsItsClock => &[Invariant::LaterWins],
         Canary::SupersededIsHidden | Canary::IdsLeadTheClock | Canary::LateCopyIsApplied => {
             &[Invariant::LaterWins]
         }

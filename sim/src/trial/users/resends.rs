@@ -1,6 +1,7 @@
 //! Writes as HTTP clients make them: with ids of their own, some by wrong clocks, and through a
 //! proxy that sends each write twice.
 
+use std::cell::Cell;
 use std::time::Duration;
 
 use dunlin_client::{Client, Refusal, WriteId};
@@ -10,6 +11,9 @@ use super::call::{Ended, write_ended, write_for};
 use crate::random::Random;
 use crate::trial::journal::Journal;
 use crate::trial::journal::op_record::{Intent, is_decided};
+
+/// The longest delay of a copy, which outlasts most partitions.
+const LATE: Duration = Duration::from_secs(8);
 
 /// Refreshes the client's time as the HTTP server does for `hello`.
 pub(super) async fn refresh_time(client: &Client, wall: Millis) {
@@ -54,6 +58,15 @@ pub(super) fn uuid(client: &Client, error: i64, random: &mut Random) -> OpId {
     OpId::new(Millis(wall), counter, 0b10 << 62 | random.next() >> 2)
 }
 
+/// Whether a quorum holds the record of a plain write.
+pub(super) fn is_at_quorum(journal: &Journal, key: usize, id: OpId) -> bool {
+    let (seen, topology) = (journal.observations(key), journal.topology());
+    let holds = |node| {
+        (seen.iter()).any(|it| it.node == node && it.ballot.is_zero() && it.head.op_id == id)
+    };
+    (journal.replicas(key, &topology)).is_some_and(|it| it.has_quorum(holds))
+}
+
 /// Sends a write, and again after `delay`, whether or not the first copy has ended. Also returns
 /// when a copy first succeeded.
 pub(super) async fn call_twice(
@@ -63,8 +76,15 @@ pub(super) async fn call_twice(
     (id, delay): (WriteId, Duration),
     timeout: Duration,
 ) -> (Ended, Option<Tick>) {
+    let may_be_weak =
+        !intent.action.is_conditional() && !journal.plan.is_quorum(intent.key, intent.level);
+    let acknowledged = Cell::new(None);
     let copy = async |delay| {
         tokio::time::sleep(delay).await;
+        // A copy does most harm after others have written without knowing of the first one.
+        if (acknowledged.get()).is_some_and(|id| !is_at_quorum(journal, intent.key, id)) {
+            tokio::time::sleep(LATE.min(delay * 100)).await;
+        }
         let write = write_for(client, key.to_bytes(), intent, OpId::ZERO).expect("it writes");
         let refusal = Refusal::default();
         let written = id
@@ -72,6 +92,7 @@ pub(super) async fn call_twice(
             .timeout(timeout)
             .report_refusal(&refusal)
             .await;
+        acknowledged.set((written.as_ref().ok().map(|it| it.op_id)).filter(|_| may_be_weak));
         let succeeded = written.is_ok().then(|| journal.stamp());
         (write_ended(refusal.error().map_or(written, Err)), succeeded)
     };
@@ -83,8 +104,6 @@ pub(super) async fn call_twice(
     }
     // The client believes any decision. A refusal covers only its own copy, and so does the end of
     // a late copy below a quorum.
-    let may_be_weak =
-        !intent.action.is_conditional() && !journal.plan.is_quorum(intent.key, intent.level);
     let ended = std::cmp::max_by_key(first, second, |it| {
         let status = it.outcome.status;
         let is_final = status != Status::NotApplied || !may_be_weak;

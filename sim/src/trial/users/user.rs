@@ -274,7 +274,12 @@ impl User {
     /// make it serial.
     async fn resend(&mut self, intents: &[Intent], error: i64) -> Option<(WriteId, Duration)> {
         let is_whole = matches!(intents, [Intent { action: Action::Write { mutation, .. }, .. }] if mutation.byte_len() <= CHUNK_LEN as usize || !self.journal.plan.parts.has(Part::Upgrade));
-        if !(is_whole && self.journal.plan.parts.has(Part::Resends) && self.random.chance(0.4)) {
+        let share = if intents[0].level == Level::One.into() {
+            0.8
+        } else {
+            0.4
+        };
+        if !(is_whole && self.journal.plan.parts.has(Part::Resends) && self.random.chance(share)) {
             return None;
         }
         let wall = EPOCH + self.journal.net.elapsed();
@@ -544,19 +549,7 @@ impl User {
     /// Checks that a write which was reported as not applied does not lie at a quorum. Nobody can
     /// decide against a write that does (docs/protocol.md 1.8).
     fn check_not_applied(&self, op: &OpRecord) {
-        let (seen, topology) = (
-            self.journal.observations(op.intent.key),
-            self.journal.topology(),
-        );
-        let holds = |node| {
-            seen.iter()
-                .any(|it| it.node == node && it.ballot.is_zero() && it.head.op_id == op.op_id)
-        };
-        if self
-            .journal
-            .replicas(op.intent.key, &topology)
-            .is_some_and(|it| it.has_quorum(holds))
-        {
+        if resends::is_at_quorum(&self.journal, op.intent.key, op.op_id) {
             self.journal.fail(format!(
                 "a quorum holds a write that is reported as not applied: {op}"
             ));

@@ -324,7 +324,10 @@ impl Workload {
             .fixed_replicas(key)
             .and_then(|it| NonZeroU8::new(it / 2 + 1));
         let level = random.weighted(&[
-            (3 * weak, Level::One),
+            (
+                if usage == Usage::Loose { 12 } else { 3 * weak },
+                Level::One,
+            ),
             (10, Quorum),
             (2, majority.map_or(Quorum, Level::Count)),
             (2, All),
