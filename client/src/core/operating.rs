@@ -12,7 +12,7 @@ use dunlin_protocol::{
 use super::asking::{too_old, unsent};
 use super::avoiding::Shape;
 use super::flights::Flights;
-use super::probing::is_limit;
+use super::probing::{is_limit, may_be_weak};
 use super::{ANSWER_TIMEOUT, Core, FirstAttempt, gates, rollback};
 use crate::attempts::{Attempts, Event, Step};
 use crate::net::connection::Closed;
@@ -132,24 +132,14 @@ impl Core {
         let ended = self
             .carry_out(operation, options, timeout, expires_at, first)
             .await;
-        match write.filter(|_| {
+        let Some(write) = write else { return ended };
+        let (level, left) = (options.consistency, deadline.since(self.ticks.now()));
+        if (ended.refused_with.as_ref()).is_some_and(|it| is_limit(it.status)) {
+            crate::boxed(self.settle_refusal(*write, is_plain, level, left, ended)).await
+        } else if is_plain && ended.outcome.status == Status::NotApplied && may_be_weak(level) {
+            crate::boxed(self.settle_overtaken(*write, left, ended)).await
+        } else {
             ended
-                .refused_with
-                .as_ref()
-                .is_some_and(|it| is_limit(it.status))
-        }) {
-            Some(write) => {
-                let left = deadline.since(self.ticks.now());
-                crate::boxed(self.settle_refusal(
-                    *write,
-                    is_plain,
-                    options.consistency,
-                    left,
-                    ended,
-                ))
-                .await
-            }
-            None => ended,
         }
     }
 

@@ -1,11 +1,12 @@
-//! Finds out whether a write that a limit refuses was applied by an earlier call with its id
-//! (docs/protocol.md 2.1).
+//! Finds out whether a refused write was applied by an earlier call with its id (docs/protocol.md
+//! 2.1).
 
 use std::sync::Arc;
 use std::time::Duration;
 
+use dunlin_protocol::phrase::SUPERSEDED;
 use dunlin_protocol::transaction::decided_by;
-use dunlin_protocol::{Action, Consistency, Level, OpId, Operation, Status};
+use dunlin_protocol::{Action, Consistency, Level, OpId, Operation, Outcome, Status};
 
 use super::{Core, Ended};
 
@@ -14,7 +15,39 @@ pub(crate) fn is_limit(status: Status) -> bool {
     matches!(status, Status::KeyspaceFull | Status::ValueTooLarge)
 }
 
+/// Whether fewer replicas than a quorum may acknowledge a write at this level.
+pub(super) fn may_be_weak(consistency: Consistency) -> bool {
+    use Level::{All, Quorum, Serial};
+    !matches!(
+        consistency,
+        Consistency::Level(Quorum | Serial | All) | Consistency::EachQuorum
+    )
+}
+
 impl Core {
+    /// Answers a remote client's write below a quorum that P4 has ruled out. A minority may have
+    /// acknowledged another copy, so a new id could apply it twice. It has lost by its stamp.
+    pub(super) async fn settle_overtaken(
+        self: &Arc<Self>,
+        mut write: Operation,
+        timeout: Duration,
+        mut ended: Ended,
+    ) -> Ended {
+        let version = std::mem::take(&mut write.op_id);
+        write.action = Action::Read { value: false };
+        let found = self.send_aside(write, Level::Quorum.into(), timeout).await;
+        ended.outcome = match found.outcome.status {
+            // An outcome query has ruled it out.
+            Status::Ok | Status::NotFound if found.outcome.version < version => return ended,
+            Status::Ok | Status::NotFound => Outcome {
+                version,
+                ..Outcome::because(Status::Ok, SUPERSEDED)
+            },
+            _ => Outcome::because(Status::Timeout, "another copy may have been applied"),
+        };
+        ended
+    }
+
     /// Returns the result of the earlier attempt, or the refusal once no attempt can take effect.
     /// Returns `doubt` if the cluster cannot tell.
     pub(super) async fn settle_refusal(

@@ -178,7 +178,9 @@ impl Call<'_> {
             expire_at(&mut action, time, id.unwrap_or_else(|| core.draw_op_id()));
         }
         let mut operation = Attempts::operation_on(keyspace, self.key.clone(), action);
-        operation.op_id = self.op_id;
+        // A seen version alone decides the stamp. The id has only kept the delete from a rename.
+        let op_id = draft.seen_version.map_or(self.op_id, |_| OpId::ZERO);
+        operation.op_id = op_id;
         operation.epoch = topology.epoch;
         operation.wants_current = self.wants_current;
         operation.wants_receipt = draft.receipt.is_some();
@@ -200,7 +202,7 @@ impl Call<'_> {
         let mut ended = core
             .operate(operation, options, timeout, draft.expires_at, start)
             .await;
-        let may_have_lost = !self.op_id.is_zero() && self.op_id.hlc() <= floor.hlc();
+        let may_have_lost = !op_id.is_zero() && op_id.hlc() <= floor.hlc();
         if may_have_lost && ended.outcome.status == Status::Ok {
             let checking = draft.check_order(
                 keyspace,

@@ -277,18 +277,17 @@ impl Write {
         draft.timeout = self.draft.timeout;
         let client = &self.draft.client;
         let is_serial_off = client.topology().is_serial_off(client.keyspace_id()?);
-        if self.draft.write_id.is_none() && !is_serial_off {
-            return match draft
-                .send(Action::Outcome, self.op_id)
-                .await
-                .ok()?
-                .outcome
-                .status
-            {
-                Status::Ok => Some(true),
-                Status::NotApplied => Some(false),
-                _ => None,
-            };
+        let may_be_plain = self.draft.write_id.is_some();
+        // A front end uploads at this level if it adds conditions afterwards.
+        let is_serial = self.draft.consistency == Some(Level::Serial.into());
+        if (is_serial || !may_be_plain) && !is_serial_off {
+            let answer = draft.clone().send(Action::Outcome, self.op_id).await;
+            match answer.ok()?.outcome.status {
+                Status::Ok => return Some(true),
+                Status::NotApplied if may_be_plain => {}
+                Status::NotApplied => return Some(false),
+                _ => return None,
+            }
         }
         // The write may be plain, and an outcome query would make its key serial.
         draft.consistency = Some(level);
@@ -336,10 +335,6 @@ impl Write {
 
     /// Sends the write, which carries no more than a request may have.
     pub(super) async fn send(mut self) -> Result<Written, Error> {
-        if self.draft.seen_version.is_some() {
-            // The version alone decides the stamp, so an id would add nothing.
-            (self.op_id, self.draft.write_id) = (OpId::ZERO, None);
-        }
         let (core, op_id) = (&self.draft.client.core, self.op_id);
         let is_early = |now: &_| {
             !op_id.is_zero() && Times::default().check_chosen(op_id, *now) == Err(Status::ClockSkew)

@@ -2,7 +2,9 @@
 
 use std::time::Duration;
 
-use dunlin_protocol::{Action, Canary, Millis, Mutation, OpId, Stamp, Status, Times, Version};
+use dunlin_protocol::{
+    Action, Canary, Consistency, Millis, Mutation, OpId, Stamp, Status, Times, Version,
+};
 use tokio::time::Instant;
 
 use super::{Draft, Write};
@@ -13,8 +15,6 @@ use crate::error::Error;
 
 /// Steps of a stamp's counter per microsecond.
 const STEPS: u64 = 32;
-/// The start of a basis from cluster version 5 on.
-const VERSION_5: &str = "v5-";
 
 /// The id that a remote client has generated for one write, from the cluster's time.
 #[derive(Clone, Copy, Debug)]
@@ -22,8 +22,9 @@ const VERSION_5: &str = "v5-";
 pub struct WriteId {
     op_id: OpId,
     default_ttl_millis: u64,
-    /// Whether the rules of version 5 apply. The id decides that, so that all its copies agree.
-    has_version_5: bool,
+    /// The keyspace's default level and replication factor, from version 5. Only an id that has
+    /// them follows the rules of that version, so that all its copies agree.
+    terms: Option<(Consistency, u8)>,
     /// The name's [`renames`] before the id was generated, or 0 if none was recent.
     renames: u64,
     /// Its age on arrival, by its owner's monotonic clock.
@@ -40,8 +41,12 @@ impl WriteId {
         let parsed = || {
             let (micros, rest) = text.split_once('.')?;
             let (random, basis) = rest.split_once('.').filter(|it| it.0.len() == 16)?;
-            let has_version_5 = basis.starts_with(VERSION_5);
-            let basis = basis.strip_prefix(VERSION_5).unwrap_or(basis);
+            let (basis, terms) = match Vec::from_iter(basis.split('_'))[..] {
+                [basis, level, factor] => {
+                    (basis, Some((level.parse().ok()?, factor.parse().ok()?)))
+                }
+                _ => (basis, None),
+            };
             let (ttl, renames) = basis.split_once('-').unwrap_or((basis, "0"));
             let micros: u64 = micros.parse().ok()?;
             let millis = Some(micros / 1_000).filter(|it| (1..Millis::MAX.0).contains(it))?;
@@ -49,7 +54,7 @@ impl WriteId {
             Some(Self {
                 op_id: stamp(hlc, u64::from_str_radix(random, 16).ok()?),
                 default_ttl_millis: ttl.parse().ok()?,
-                has_version_5,
+                terms,
                 renames: renames.parse().ok()?,
                 elapsed: elapsed.min(Times::default().op_lifetime),
                 arrived: Instant::now(),
@@ -80,19 +85,20 @@ impl WriteId {
     /// Returns the basis for new ids in the client's keyspace.
     pub fn basis(client: &Client) -> String {
         let (names, name) = (client.core.names(), client.keyspace());
-        let has_version_5 = names.version() >= Version::PLAIN_WRITES;
-        let start = if has_version_5 { VERSION_5 } else { "" };
         let Some(keyspace) = names
             .holder(name)
             .and_then(|id| names.topology.keyspace(id))
         else {
-            return format!("{start}0");
+            return "0".to_owned();
         };
         let now = client.cluster_time().unwrap_or(Millis::NONE);
+        let mut basis = keyspace.ttl_millis.to_string();
         if names.former_holders(name).any(|it| it.may_cover(now)) {
-            format!("{start}{}-{}", keyspace.ttl_millis, renames(&names, name))
-        } else {
-            format!("{start}{}", keyspace.ttl_millis)
+            basis = format!("{basis}-{}", renames(&names, name));
+        }
+        match terms(client).filter(|_| names.version() >= Version::PLAIN_WRITES) {
+            Some((level, factor)) => format!("{basis}_{level}_{factor}"),
+            None => basis,
         }
     }
 
@@ -122,7 +128,7 @@ impl WriteId {
                 ..
             }
         );
-        !action.is_conditional() && (!is_chunked || self.has_version_5)
+        !action.is_conditional() && (!is_chunked || self.terms.is_some())
     }
 
     /// Returns the default TTL of all attempts, unless this node has yet to learn of a rename.
@@ -149,6 +155,7 @@ impl WriteId {
             return Ok(self.op_id);
         }
         self.check_time(&draft.client)?;
+        self.fix_level(draft)?;
         if Canary::ResendGetsNewId.is_planted() {
             return Ok(draft.client.draw_op_id());
         }
@@ -165,10 +172,30 @@ impl WriteId {
         let origin = hash.as_bytes().first_chunk().expect("it has 32 bytes");
         let id = stamp(self.op_id.hlc(), u64::from_le_bytes(*origin));
         // Proposers take a UUID for the id of a write that never was plain.
-        let is_mistaken = id.is_uuid() && self.has_version_5;
+        let is_mistaken = id.is_uuid() && self.terms.is_some();
         Ok(Stamp::from_bits(
             id.to_bits() | u128::from(is_mistaken) << 62,
         ))
+    }
+
+    /// Keeps one copy of a write from needing a quorum if a minority may acknowledge another (P4).
+    fn fix_level(self, draft: &mut Draft) -> Result<(), Error> {
+        let Some(((level, factor), now)) = self.terms.zip(terms(&draft.client)) else {
+            return Ok(());
+        };
+        // Only as a default does a local level also work in a region without replicas.
+        if level != now.0 || matches!(level, Consistency::Level(_)) {
+            draft.consistency.get_or_insert(level);
+        }
+        match draft.consistency {
+            Some(Consistency::Level(it))
+                if it.is_quorum(factor.into()) != it.is_quorum(now.1.into()) =>
+            {
+                let why = "the write id is older than a change of the replication factor";
+                Err(Error::refused(Status::OpExpired, why))
+            }
+            _ => Ok(()),
+        }
     }
 
     /// Coordinators check the time of a plain write only on its first attempt.
@@ -193,6 +220,20 @@ impl WriteId {
         }
         Ok(())
     }
+}
+
+/// Returns the default level of plain writes in the client's keyspace, and its replication factor.
+fn terms(client: &Client) -> Option<(Consistency, u8)> {
+    let (topology, id) = (client.topology(), client.keyspace_id()?);
+    let assignment = topology
+        .assignments
+        .get(usize::from(topology.keyspace(id)?.assignment))?;
+    let plain = Action::Write {
+        conditions: Vec::new(),
+        mutation: Mutation::Delete,
+    };
+    let level = client.request_options(None, id, &plain).consistency;
+    Some((level, assignment.factor))
 }
 
 /// Returns a number that rises whenever a keyspace loses this name.

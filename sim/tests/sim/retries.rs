@@ -1,8 +1,8 @@
-//! Copies of a write that meet different cluster versions.
+//! Copies of a write that meet different cluster versions and settings.
 
 use std::time::Duration;
 
-use dunlin_client::{Setting, WriteId};
+use dunlin_client::{Level, Setting, WriteId};
 use dunlin_sim::Cluster;
 
 fn cluster() -> Cluster {
@@ -28,6 +28,30 @@ fn a_write_id_names_one_write_on_both_sides_of_an_upgrade() {
         for (key, id, value, version) in writes {
             assert_eq!(id.attach(client.put(key, value)).await?.version, version);
         }
+        Ok(())
+    });
+}
+
+#[test]
+fn a_late_copy_of_a_minoritys_write_is_superseded_whatever_the_default_has_become() {
+    let cluster = Cluster::new(3).regions(["eu-west-1", "us-west-1", "us-west-1"]);
+    cluster.steady().seeds(0..1).run(async |net| {
+        let eu = net.client_in("eu-west-1").await?;
+        let us = net.client_in("us-west-1").await?;
+        let default = |level| [Setting::WriteLevel(level)];
+        eu.alter_keyspace("default", &default(Level::One)).await?;
+        net.sleep(Duration::from_secs(3)).await;
+        net.cut_off("eu-west-1");
+        let time = eu.confirm_time().await?.0 * 1_000;
+        let text = format!("{time}.{:016x}.{}", 1, WriteId::basis(&eu));
+        let id = WriteId::parse(&text, Duration::ZERO)?;
+        let first = id.attach(eu.put("a", "weak")).await?;
+        us.alter_keyspace("default", &default(Level::Quorum))
+            .await?;
+        us.put("a", "serial").if_absent().await?;
+        let late = id.attach(us.put("a", "weak")).await?;
+        assert!(late.is_superseded && late.version == first.version);
+        assert_eq!(us.get("a").text().await?.as_deref(), Some("serial"));
         Ok(())
     });
 }

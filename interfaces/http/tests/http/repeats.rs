@@ -235,6 +235,41 @@ fn a_delete_of_a_seen_version_spares_a_later_one() {
 }
 
 #[tokio::test]
+async fn a_copy_of_such_a_delete_stays_out_of_the_next_keyspace_of_its_name() {
+    let setup = Setup::new();
+    let client = setup.cluster.client().await.expect("it answers");
+    let mut http = setup.connect();
+    let versions = ["restored", "shop"].map(|name| {
+        let path = format!("/v1/keyspaces/{name}");
+        http.send("PUT", &path, &[JSON], br#"{"merging": true}"#);
+        let field = format!("/v1/maps/{name}/cart/pens");
+        http.send("PUT", &field, &[], b"1").expect(204).etag()
+    });
+    let (id, seen) = (id_in(&mut http, "shop", 0), versions[1].trim_matches('"'));
+    let item = json!({"op": "delete", "key": "pens", "seen_version": seen, "write_id": id});
+    for (from, to) in [("shop", "old"), ("restored", "shop")] {
+        client.rename_keyspace(from, to).await.expect("it exists");
+    }
+    let body = json!({"items": [item]}).to_string();
+    http.send("POST", "/v1/maps/shop/cart:batch", &[JSON], body.as_bytes());
+    http.send("GET", "/v1/maps/shop/cart/pens", &[], b"")
+        .expect(200);
+}
+
+#[test]
+fn a_large_conditional_put_is_recognized_after_an_overwrite_and_a_lower_limit() {
+    let setup = Setup::new();
+    let (mut http, value) = (setup.connect(), vec![7; LARGE]);
+    let (key, if_absent) = ("/v1/kv/default/a", [("If-None-Match", "*")]);
+    let path = format!("{key}?write_id={}", id_in(&mut http, "default", 0));
+    let first = http.send("PUT", &path, &if_absent, &value).expect(201);
+    http.send("PUT", key, &[], b"later").expect(204);
+    alter(&mut http, &json!({"max_value_bytes": 10}));
+    let again = http.send("PUT", &path, &if_absent, &value).expect(201);
+    assert_eq!(again.etag(), first.etag());
+}
+
+#[tokio::test]
 async fn a_retry_succeeds_after_its_name_has_passed_to_a_keyspace_with_another_ttl() {
     let setup = Setup::new();
     let client = setup.cluster.client().await.expect("it answers");

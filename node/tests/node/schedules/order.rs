@@ -274,7 +274,9 @@ fn one_wrong_clock_does_not_move_the_time_while_another_node_is_away() {
         net.pass_seconds(20);
         if restarts {
             net.restart(2);
-            net.pass_seconds(10);
+            while net.operate(2, read("k", Level::One)).status == Status::NotReady {
+                net.pass(1);
+            }
         }
         for node in [1, 2] {
             let time = net.nodes[node].time(net.now(node));
@@ -315,7 +317,8 @@ fn without_paxos_a_slow_idempotency_key_is_refused_and_a_retry_is_not() {
     assert_eq!(write(&mut net, 1, first.clone()), version);
     // The default TTL has changed meanwhile.
     let action = put_for("k", "1", 60_000, Level::Quorum).action;
-    write(&mut net, 2, Operation { action, ..first });
+    let other = write(&mut net, 2, Operation { action, ..first });
+    assert!((1..1 << 31).contains(&other.to_bits().abs_diff(version.to_bits())));
     let refused = net.operate(1, with_uuid(&net, -900, put("3")));
     assert!(refused.status == Status::OutcomeUnknown && refused.is_superseded());
 }

@@ -28,8 +28,6 @@ pub(in crate::trial) struct OpRecord {
     pub(in crate::trial) op_id: OpId,
     /// Whether the user chose the id.
     pub(in crate::trial) has_own_id: bool,
-    /// How far the user has put that id into the past.
-    pub(in crate::trial) id_lag: Duration,
     pub(in crate::trial) invoked: Tick,
     pub(in crate::trial) returned: Tick,
     /// When the first copy of a write succeeded, if another one was still to come.
@@ -73,7 +71,6 @@ impl OpRecord {
             intent,
             op_id: OpId::ZERO,
             has_own_id: false,
-            id_lag: Duration::ZERO,
             invoked,
             returned,
             first_success: None,

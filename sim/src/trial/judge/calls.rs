@@ -139,8 +139,6 @@ pub(super) fn ending_of(call: Call, op: &OpRecord, may_meet_text: bool) -> Endin
         (_, Status::PreconditionFailed) => Ending::Done(Reply::ConditionFailed { version }),
         // Its duplicate has got `NOT_A_NUMBER`, which rules the id out.
         (_, Status::NotApplied) if may_meet_text => Ending::Failed,
-        // `check_success` looks for the write that has overtaken it (P4).
-        (_, Status::NotApplied) if !op.is_serial() && !op.is_at_quorum => Ending::Failed,
         // In a healthy cluster nothing else leads to this (docs/protocol.md 2.1).
         (_, Status::NotApplied) if op.must_succeed && op.has_own_id => {
             Ending::Done(Reply::ConditionFailed {

@@ -19,22 +19,9 @@ const MARGIN: Duration = Duration::from_millis(25);
 const SAMPLES_LAST: Duration = Duration::from_secs(20);
 
 impl Case<'_> {
-    fn tolerance(self) -> Duration {
-        let (behind, ahead) = self.facts.right_clocks;
-        Duration::from_millis(ahead.abs_diff(behind)) + MARGIN
-    }
-
-    /// Whether another write or a query may have given the key a version after a write's id.
-    pub(super) fn is_overtaken(self, write: &OpRecord) -> bool {
-        let others = self.key.ops.iter().filter(|it| !std::ptr::eq(*it, write));
-        others.filter(|it| it.mutation().is_some()).any(|it| {
-            let ended = it.asked.as_ref().map_or(it.returned, |it| it.returned);
-            it.invoked < write.returned && write.invoked < ended + self.tolerance() + write.id_lag
-        })
-    }
-
     pub(super) fn check_order(self, findings: &mut Findings) {
-        let tolerance = self.tolerance();
+        let (behind, ahead) = self.facts.right_clocks;
+        let tolerance = Duration::from_millis(ahead.abs_diff(behind)) + MARGIN;
         let writes = || self.key.ops.iter().filter(|it| it.written().is_some());
         for earlier in writes() {
             let sightings = self.sightings(earlier);

@@ -20,7 +20,7 @@ impl Case<'_> {
             let is_fine = match told {
                 // An attempt found the condition false, and its answer was lost. The library keeps
                 // the user's id. The history has to show that the condition was false.
-                Status::NotApplied => op.has_own_id && (op.is_serial() || self.is_overtaken(op)),
+                Status::NotApplied => op.has_own_id,
                 Status::OutcomeUnknown => self.met_a_turn(op),
                 status => is_acknowledged(status),
             };

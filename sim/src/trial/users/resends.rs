@@ -102,12 +102,15 @@ pub(super) async fn call_twice(
         // The client has had a bare success.
         second.outcome.message.clear();
     }
-    // The client believes any decision. A refusal covers only its own copy, and so does the end of
-    // a late copy below a quorum.
+    if may_be_weak && first_at.is_some() && second.outcome.status == Status::NotApplied {
+        journal.fail(format!(
+            "a copy of an acknowledged write of {key} is reported as not applied"
+        ));
+    }
+    // The client believes any decision. A refusal covers only its own copy.
     let ended = std::cmp::max_by_key(first, second, |it| {
         let status = it.outcome.status;
-        let is_final = status != Status::NotApplied || !may_be_weak;
-        (is_decided(status), is_final, status.is_indefinite())
+        (is_decided(status), status.is_indefinite())
     });
     (ended, first_at.into_iter().chain(second_at).min())
 }

@@ -371,7 +371,6 @@ impl User {
                 session: Some(self.session),
                 op_id: op_id.max(own_id),
                 has_own_id: has_own_id || resend.is_some(),
-                id_lag: Duration::from_millis(error.min(0).unsigned_abs()),
                 first_success,
                 attempts,
                 // Stamps run ahead of the time by some nanoseconds.

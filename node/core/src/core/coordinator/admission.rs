@@ -384,16 +384,22 @@ pub(super) fn check_version(consistency: Consistency, cx: &Context<'_>) -> Resul
 /// Lets a write whose id the application chose go the plain way. Its stamp then depends on what it
 /// writes. So the same write has the same stamp again, and no stamp names two records.
 fn make_plain(operation: &mut Operation) {
-    // Attempts on both sides of an upgrade differ in the mark of a default TTL.
-    if let Action::Write { mutation, .. } = &mut operation.action {
-        *mutation = mutation.unmarked();
+    fn hash(fields: impl serde::Serialize) -> u64 {
+        let hash = blake3::hash(&rmp_serde::to_vec(&fields).expect("memory takes it"));
+        u64::from_le_bytes(*hash.as_bytes().first_chunk().expect("it has 32 bytes"))
     }
-    let write = rmp_serde::to_vec(&(operation.op_id, &operation.action)).expect("memory takes it");
-    let origin = blake3::hash(&write)
-        .as_bytes()
-        .first_chunk()
-        .copied()
-        .map_or(0, u64::from_le_bytes);
+    let (mut bare, mut offset) = (operation.action.clone(), 0);
+    if let Action::Write { mutation, .. } = &mut bare
+        && let Mutation::Put { ttl_millis, .. } | Mutation::PutChunked { ttl_millis, .. } =
+            mutation.unmarked()
+        && ttl_millis > 0
+    {
+        // A retry may have another default TTL. That moves its stamp so little that the tombstone
+        // of one copy covers all (M2).
+        mutation.expire_new(0);
+        offset = hash(ttl_millis) >> 33;
+    }
+    let origin = hash((operation.op_id, bare)).wrapping_add(offset);
     operation.op_id = Stamp::from_hlc(operation.op_id.hlc(), origin);
     operation.is_foreign = false;
 }

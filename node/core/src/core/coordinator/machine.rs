@@ -169,15 +169,10 @@ pub(super) fn plain_machine(
     }
 }
 
-/// Returns the stamp of a tombstone that removes this version and no later one. It skips the
-/// origins of nodes, which may have made a record with the same time.
+/// Returns the stamp of a tombstone that removes this version and no later one. It skips the stamps
+/// of copies with another TTL, and those of nodes, which may have made a record with the same time.
 fn just_above(version: Stamp) -> Stamp {
-    let step = if version.origin() >> 32 == 0 {
-        1 << 32
-    } else {
-        1
-    };
-    Stamp::from_bits(version.to_bits().saturating_add(step))
+    Stamp::from_bits(version.to_bits().saturating_add(1 << 32))
 }
 
 /// Keeps a value from expiring early when a time that is held back catches up. Another node may

@@ -227,6 +227,10 @@ impl Gossip {
     ) {
         self.lives.see(node, life);
         self.swim.join(&[node]);
+        if self.timekeeper.seeks_time() {
+            // This reply comes first, so a slow clock never sets the time at which the node starts.
+            self.polls.send(node, &PeerRequest::Time, now.tick, out);
+        }
         if self.topologies.is_whole() || self.is_fetching(now.tick) {
             self.ask(node, now, out);
         } else {
@@ -357,14 +361,14 @@ impl Gossip {
         let round_trip = now.tick.since(sent_at);
         peers.observe(from, round_trip);
         peers.avoidance.note_distance(from, round_trip);
+        if let PeerReplyBody::Time(passed) = reply.body {
+            self.timekeeper.hear_passed_time(passed);
+        }
         self.timekeeper.sample(from, reply.now, sent_at);
         if self.timekeeper.agrees_with(reply.now, round_trip) {
             peers.agreeing_clocks.insert(from);
         } else {
             peers.agreeing_clocks.remove(&from);
-        }
-        if let PeerReplyBody::Time(passed) = reply.body {
-            self.timekeeper.hear_passed_time(passed);
         }
         if let PeerReplyBody::Topology { topology, sizes } = &reply.body {
             peers.set_sizes(from, sizes.clone(), self.placement().topology());

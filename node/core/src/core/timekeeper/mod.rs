@@ -477,9 +477,9 @@ impl Timekeeper {
             let is_complete = self.samples.len() + 1 == self.members.len();
             self.highest_correction = if is_complete { reached } else { agreeing[half] };
             // A wrong clock must not move the time only because a right one is not heard.
-            let before = match self.trusted {
+            let before = match self.passed_time(self.now) {
                 _ if self.was_confirmed => self.correction,
-                Some(it) => difference(it.wall + self.now.since(it.tick), self.reading()),
+                Some(passed) => difference(passed, self.reading()),
                 None => reached,
             };
             self.correction = before.min(self.highest_correction).max(reached);

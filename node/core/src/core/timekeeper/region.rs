@@ -51,10 +51,12 @@ impl Timekeeper {
 
     /// Returns whether the node holds its time back if only its region confirms its clock.
     pub(crate) fn may_hold_back(&self) -> bool {
-        self.trusted.is_none()
-            && self.shares_passed_time
-            && self.region.is_some()
-            && !self.trusts_steps
+        self.seeks_time() && self.region.is_some() && !self.trusts_steps
+    }
+
+    /// Returns whether the node has yet to find the cluster's time, and peers can tell it.
+    pub(crate) fn seeks_time(&self) -> bool {
+        self.trusted.is_none() && self.shares_passed_time
     }
 
     /// Returns the latest time that has certainly passed, whatever the wall clock shows.
