@@ -183,6 +183,13 @@ impl WriteId {
         let Some(((level, factor), now)) = self.terms.zip(terms(&draft.client)) else {
             return Ok(());
         };
+        let is_weak = |level, factor: u8| match level {
+            Consistency::Level(it) => !it.is_quorum(factor.into()),
+            other => other == Consistency::LocalOne,
+        };
+        // Any other change of the default applies at once.
+        let has_crossed = is_weak(level, factor) != is_weak(now.0, now.1);
+        let level = if has_crossed { level } else { now.0 };
         // Only as a default does a local level also work in a region without replicas.
         if level != now.0 || matches!(level, Consistency::Level(_)) {
             draft.consistency.get_or_insert(level);

@@ -56,6 +56,22 @@ fn a_late_copy_of_a_minoritys_write_is_superseded_whatever_the_default_has_becom
     });
 }
 
+#[test]
+fn an_older_basis_does_not_weaken_a_default_that_was_a_quorum_already() {
+    Cluster::new(3).steady().seeds(0..1).run(async |net| {
+        let client = net.client().await?;
+        let basis = WriteId::basis(&client);
+        client
+            .alter_keyspace("default", &[Setting::WriteLevel(Level::All)])
+            .await?;
+        net.crash(3);
+        let time = client.confirm_time().await?.0 * 1_000;
+        let id = WriteId::parse(&format!("{time}.{:016x}.{basis}", 1), Duration::ZERO)?;
+        assert!(id.attach(client.put("a", "1")).await.is_err());
+        Ok(())
+    });
+}
+
 /// A first attempt without a TTL leaves the same fingerprint as one with a marked default.
 #[test]
 fn a_retry_with_an_unmarked_default_ttl_is_recognized() {

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use dunlin_protocol::{Status, Tick};
+use dunlin_protocol::{Status, Tick, Times};
 
 use super::{Case, Findings};
 use crate::machine::clock::EPOCH;
@@ -22,6 +22,7 @@ impl Case<'_> {
                 // the user's id. The history has to show that the condition was false.
                 Status::NotApplied => op.has_own_id,
                 Status::OutcomeUnknown => self.met_a_turn(op),
+                Status::ClockSkew => self.meets_future_record(op),
                 status => is_acknowledged(status),
             };
             if op.must_succeed && !is_fine {
@@ -60,6 +61,16 @@ impl Case<'_> {
                 findings.add(Invariant::OutcomesHold, self, op.to_string());
             }
         }
+    }
+
+    /// Whether a write from before the upgrade has left a future stamp, which no write can replace
+    /// without Paxos (docs/protocol.md 2.7). From version 5, no region makes such stamps.
+    fn meets_future_record(self, write: &OpRecord) -> bool {
+        let limit = EPOCH + write.invoked.since(Tick(0)) + Times::default().max_clock_skew;
+        let mut earlier = self.key.ops.iter().filter(|it| it.mutation().is_some());
+        self.key.subject.is_off
+            && write.mutation().is_some()
+            && earlier.any(|it| it.invoked < self.facts.upgraded_at && it.op_id.wall() > limit)
     }
 
     /// Checks that no read returns the value of a refused write. The history has a gap at each

@@ -284,10 +284,11 @@ impl User {
         }
         let wall = EPOCH + self.journal.net.elapsed();
         Box::pin(resends::refresh_time(&self.client, wall)).await;
+        let client = self.client_of(intents[0].key);
         let mean = Duration::from_millis(self.random.weighted(&[(2, 2), (3, 100), (1, 1_500)]));
         let has_started = intents[0].level == Level::Quorum.into() && self.random.chance(0.3);
         Some((
-            resends::write_id(&self.client, (error, has_started), &mut self.random)?,
+            resends::write_id(&client, (error, has_started), &mut self.random)?,
             self.random.exponential(mean),
         ))
     }
