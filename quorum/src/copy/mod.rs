@@ -101,6 +101,9 @@ pub struct PartitionCopy {
     chosen: ReplicaSet,
     failed: ReplicaSet,
     feeds: BTreeMap<usize, Feed>,
+    /// Each replica's last key, when a page first showed it. Later keys were written under the
+    /// present number, so a majority of the new replicas has them if a quorum does.
+    ends: BTreeMap<usize, Option<Key>>,
     /// The last key that was looked at.
     at: Option<Key>,
     /// The last key that was looked at before those that are being copied.
@@ -168,6 +171,7 @@ impl PartitionCopy {
             chosen: ReplicaSet::EMPTY,
             failed: ReplicaSet::EMPTY,
             feeds: BTreeMap::new(),
+            ends: BTreeMap::new(),
             at: None,
             before_open: None,
             lacks_most: !is_old,
@@ -255,6 +259,9 @@ impl PartitionCopy {
                     .map(|e| e.key.clone())
                     .or(feed.upto.take());
                 feed.entries.extend(page.entries);
+                if page.done {
+                    self.ends.entry(replica).or_insert(feed.upto.clone());
+                }
             }
             (_, None) => self.fail(replica),
             _ => return,
@@ -310,6 +317,11 @@ impl PartitionCopy {
             if !self.choose() {
                 self.feeds.clear();
                 self.state = CopyState::Failed;
+                return;
+            }
+            let has_ended = |it| self.ends.get(&it).is_some_and(|end| *end <= self.at);
+            if self.chosen.iter().all(has_ended) {
+                self.state = CopyState::Done;
                 return;
             }
             if self.ask_blocks() || !self.ask() {

@@ -273,3 +273,33 @@ fn a_copy_ends_although_keys_are_inserted_as_fast_as_it_installs_them() {
         assert_eq!(replicas[2], replicas[0], "{case}");
     }
 }
+
+#[test]
+fn a_copy_ends_although_each_round_trip_brings_more_keys_than_a_page() {
+    let (mut replicas, mut count) = ([Held::new(), Held::new()], 0);
+    let mut copy = PartitionCopy::new(Quorums::majority(3), Some(0));
+    copy.resume(vec![0, 1, 2]);
+    while let Some(effect) = copy.poll() {
+        // The own replica lags, so digests never agree at the end.
+        for number in count..count + 2 * PAGE {
+            replicas[1].insert(key(number), view(1).expect("present"));
+            replicas[0].extend(number.checked_sub(1).map(key).zip(view(1)));
+        }
+        count += 2 * PAGE;
+        assert!(count < 999, "it chases the inserts");
+        match effect {
+            CopyEffect::Page {
+                replica,
+                after,
+                digest_only,
+                ..
+            } => copy.take_page(
+                replica,
+                Some(page(&replicas[replica], after, digest_only, true)),
+            ),
+            CopyEffect::Install { key, .. } => copy.take_stored(&key, true),
+            other => panic!("{other:?}"),
+        }
+    }
+    assert_eq!(copy.state(), CopyState::Done);
+}

@@ -30,7 +30,7 @@ impl List {
             return false;
         };
         (self.unit.keyspace, self.after) = (next.keyspace, None);
-        self.has_most = false;
+        (self.has_most, self.end) = (false, None);
         self.step = if next.is_compared {
             Step::Compare
         } else {

@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
-use dunlin_protocol::message::{Cut, PeerRequest, ReplicaPage, ReplicaScan, Unit};
+use dunlin_protocol::message::{Cut, PageEntry, PeerRequest, ReplicaPage, ReplicaScan, Unit};
 use dunlin_protocol::register::Want;
 use dunlin_protocol::{Canary, Epoch, Key, Mark, Millis, NodeId, Tick, Version};
 
@@ -84,6 +84,10 @@ pub(super) struct List {
     wanted_at: Tick,
     /// The last key that is done.
     pub(super) after: Option<Key>,
+    /// The peer's last key, once a digest has shown it. Later keys are newer than the cut.
+    pub(super) end: Option<Key>,
+    /// Whether the last digest ended with a recent record. Wider ones overtake ascending inserts.
+    is_chasing: bool,
     pub(super) step: Step,
     /// How often in a row a replica had no capacity for its page, and when to ask again.
     pub(super) refusals: u32,
@@ -271,6 +275,8 @@ impl CatchUp {
                 since,
                 wanted_at,
                 after: None,
+                end: None,
+                is_chasing: false,
                 step: since.map_or(Step::Compare, |_| Step::List { until: None }),
                 refusals: 0,
                 retry_at: Tick::default(),
@@ -387,6 +393,7 @@ impl CatchUp {
                 .send(list.peer, &request, Purpose::Page(number, deadline), cx);
         }
         list.step = Step::Comparing(None);
+        let factor = if list.is_chasing { 8 } else { 1 };
         let request = PeerRequest::Scan(ReplicaScan {
             keyspace: list.unit.keyspace,
             epoch: list.number,
@@ -398,8 +405,8 @@ impl CatchUp {
             prefix: Default::default(),
             start: Default::default(),
             end: Default::default(),
-            limit: DIGEST_KEYS,
-            limit_bytes: 256 << 10,
+            limit: DIGEST_KEYS * factor,
+            limit_bytes: (256 << 10) * factor,
             want: Want::HEAD,
             digest_only: true,
         });
@@ -437,12 +444,14 @@ impl CatchUp {
         list.refusals = 0;
         let is_same = page.digest.is_some() && page.digest == other.digest;
         let mut theirs = if node == list.peer { page } else { other };
-        let until = theirs
-            .entries
-            .pop()
-            .map(|it| it.key)
-            .filter(|_| !theirs.done);
-        list.step = match (is_same, until) {
+        let last = theirs.entries.pop();
+        let is_recent = |it: &PageEntry| it.view.record.head.stamp.wall() >= recent_from;
+        list.is_chasing = last.as_ref().is_some_and(is_recent);
+        let last = last.map(|it| it.key);
+        if theirs.done {
+            list.end = list.end.take().or(last.clone());
+        }
+        list.step = match (is_same, last.filter(|_| !theirs.done)) {
             (false, until) => Step::List { until },
             (true, None) => Step::Ended,
             (true, last) => {

@@ -85,6 +85,7 @@ impl List {
                 self.has_failed = true;
                 Step::Ended
             }
+            _ if self.end.is_some() && next >= self.end => Step::Ended,
             (Some(next), Some(until)) if *next >= until => Step::Compare,
             (_, until) => Step::List { until },
         };

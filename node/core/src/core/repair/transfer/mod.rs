@@ -98,6 +98,8 @@ struct Transfer {
     timer: Tick,
     /// Since when replicas have said that they are busy, and nothing else.
     busy_since: Option<Tick>,
+    /// How many times the usual size its pages have, as a power of two.
+    stretch: u32,
     /// Since when chunks of a large value have been missing.
     lacking_since: Option<Tick>,
     /// The keys that were settled, with their versions, until this replica has committed these.
@@ -386,6 +388,7 @@ impl Transfers {
                 paused: Vec::new(),
                 timer: cx.now.tick + REPLY_TIMEOUT,
                 busy_since: None,
+                stretch: 0,
                 page: None,
                 lacking_since: None,
                 settled: BTreeMap::new(),

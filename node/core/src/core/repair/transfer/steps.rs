@@ -21,6 +21,8 @@ const PAGE_BYTES: u32 = 64 << 10;
 /// Maximum number of keys in a page. The node stores all of them in one go, and clients wait for
 /// that. From another region, pages are larger by the factor of its distance.
 const PAGE_ENTRIES: u32 = 64;
+/// How often a page may double, which takes it to a replica's limit.
+const MOST_STRETCH: u32 = 6;
 /// What each key in a digest counts for the rate.
 const HASHED_KEY_BYTES: usize = 50;
 /// What a digest may read for each of its keys, in bytes. With longer keys, it covers fewer.
@@ -158,6 +160,12 @@ impl Transfers {
             (keys, keys * DIGEST_KEY_BYTES)
         } else {
             let factor = cx.distance(flight.list.nodes.iter().copied()).factor();
+            let factor = factor
+                << if want.value_upto == 0 {
+                    flight.stretch
+                } else {
+                    0
+                };
             (PAGE_ENTRIES * factor, PAGE_BYTES * factor)
         };
         let scan = ReplicaScan {
@@ -321,6 +329,18 @@ impl Transfers {
             (CopyEffect::Page { replica, .. }, Reply::Page(page)) => {
                 self.silent.remove(&node);
                 flight.busy_since = None;
+                if page.digest.is_none() && node != cx.me {
+                    // This node has most keys that clients have written since. Larger pages
+                    // overtake them.
+                    let stamps = page.entries.iter().map(|it| it.view.record.head.stamp);
+                    let recent = stamps.filter(|it| it.wall() >= recent_from).count();
+                    let chases = !page.done && 2 * recent > page.entries.len();
+                    flight.stretch = if chases {
+                        MOST_STRETCH.min(flight.stretch + 1)
+                    } else {
+                        0
+                    };
+                }
                 flight.copy.take_page(replica, Some(page));
             }
             (CopyEffect::Page { replica, .. }, _) => flight.copy.take_page(replica, None),
