@@ -20,7 +20,7 @@ use crate::keyspaces::{self, KeyspaceError};
 use crate::proposal::ProposalError;
 use crate::replication::{self, Candidates};
 use crate::shortage::can_renew;
-use crate::topology_codec::{MAX_TOPOLOGY_BYTES, encode_topology};
+use crate::topology_codec::MAX_TOPOLOGY_BYTES;
 
 pub use self::chore::{Chore, give_up_damaged};
 pub use self::failover::change_region;
@@ -84,9 +84,16 @@ pub enum ChangeError {
     /// No node would use the topology.
     #[error(transparent)]
     Invalid(#[from] InvalidTopology),
-    /// The topology would not fit into a message.
-    #[error("the topology would have {0} bytes, and the maximum is {MAX_TOPOLOGY_BYTES}")]
+    /// The keepers could not store the topology.
+    #[error(
+        "the topology would have {0} bytes, and the maximum is {MAX_TOPOLOGY_BYTES}: wait for rebalancing and drops to finish, or drop a keyspace that has a replica rule of its own"
+    )]
     TooLarge(usize),
+    /// The same, in a version that does not pack it.
+    #[error(
+        "the topology is too large for this change, until version 5 compresses it: upgrade every node that runs, and then run `dunlin upgrade finish --skip-down`"
+    )]
+    NeedsPacking,
 }
 
 impl ChangeError {
@@ -183,10 +190,7 @@ fn follow(
     }
     next.validate()?;
     debug_assert_follows(topology, &next);
-    match encode_topology(&next).len() {
-        len if len > MAX_TOPOLOGY_BYTES => Err(ChangeError::TooLarge(len)),
-        _ => Ok(Some(next)),
-    }
+    Ok(Some(next))
 }
 
 /// Adds a member that holds nothing yet.

@@ -9,7 +9,10 @@ use dunlin_protocol::{
 
 use crate::keepers::choose_keepers;
 use crate::proposal::{ProposalError, propose};
-use crate::topology_codec::{MAX_TOPOLOGY_BYTES, encode_topology};
+use crate::topology_codec::encode_topology;
+
+/// Founders exchange their drafts plain. This is half of the largest frame.
+const MAX_DRAFT_BYTES: usize = 2 << 20;
 
 /// The epoch in which a cluster is founded.
 const FIRST: Epoch = Epoch(1);
@@ -73,7 +76,7 @@ pub enum FoundingError {
     Proposal(#[from] ProposalError),
     /// There are so many partitions and replicas that the topology would not fit into a message.
     #[error(
-        "the topology would have {len} bytes or more, and the maximum is {MAX_TOPOLOGY_BYTES}: use fewer partitions or replicas"
+        "the topology would have {len} bytes or more, and the maximum is {MAX_DRAFT_BYTES}: use fewer partitions or replicas"
     )]
     TooLarge {
         /// The number of bytes that it would have, or more.
@@ -140,7 +143,7 @@ impl Founders {
         members.sort_unstable_by_key(|m| m.id);
         // Every replica takes at least a byte. If even that is too much, do not compute a proposal.
         let least = self.partitioning.count() as usize * usize::from(factor).min(members.len());
-        if least >= MAX_TOPOLOGY_BYTES {
+        if least >= MAX_DRAFT_BYTES {
             return Err(FoundingError::TooLarge { len: least });
         }
         let lists = propose(self.partitioning, &members, factor, &[])?;
@@ -162,7 +165,7 @@ impl Founders {
             assignments: vec![assignment],
         };
         match encode_topology(&topology).len() {
-            len if len > MAX_TOPOLOGY_BYTES => Err(FoundingError::TooLarge { len }),
+            len if len > MAX_DRAFT_BYTES => Err(FoundingError::TooLarge { len }),
             _ => Ok(topology),
         }
     }

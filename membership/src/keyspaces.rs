@@ -1,17 +1,20 @@
 //! Keyspaces that are created, altered and dropped while the cluster runs (docs/protocol.md 2.4).
 //!
 //! A new keyspace shares the assignment of others with the same replication rule. One that gets
-//! another rule later has an assignment of its own from then on.
+//! another rule later has an assignment of its own, until that [merges](crate::mergers).
 
+use std::collections::BTreeSet;
+
+use dunlin_protocol::packing::MAX_PLACEMENTS;
 use dunlin_protocol::{
-    Assignment, Canary, Failover, Keyspace, KeyspaceId, KeyspaceNameError, Level, NodeId,
-    RegionSettings, Replicas, Replication, Serial, Setting, Status, Topology,
+    Assignment, Canary, Extended, Failover, Keyspace, KeyspaceId, KeyspaceNameError, Level, NodeId,
+    RegionSettings, Replicas, Replication, Serial, Setting, Status, Topology, Version,
 };
 
 use crate::changing::ChangeError;
 
 use crate::replication::{Candidates, Rule, retarget, rule_with};
-use crate::topology_codec::{MAX_TOPOLOGY_BYTES, encode_topology};
+use crate::topology_codec::MAX_TOPOLOGY_BYTES;
 use crate::witness::essential_region;
 
 /// Maximum number of keyspaces. Every topology lists them all.
@@ -31,7 +34,7 @@ pub enum KeyspaceError {
     TooMany,
     /// Replicas of its own need an assignment, which does not fit.
     #[error(
-        "the topology is too large for another replica placement: use the replication factor of an existing keyspace, so that both share one"
+        "the topology is too large for another replica placement: keyspaces with equal replica settings share one, but an altered keyspace has its own until a minute after its rebalancing, with all nodes up. Wait for that, or use fewer different settings"
     )]
     NoRoom,
     /// There is no such keyspace.
@@ -167,7 +170,7 @@ pub(crate) fn create(
     )?;
     next.next_keyspace = KeyspaceId(id.0 + 1);
     next.keyspaces.push(keyspace);
-    check_size(next)
+    Ok(())
 }
 
 /// Changes settings of a keyspace. If it gets another replication rule, its partitions move.
@@ -206,11 +209,25 @@ pub(crate) fn alter(
     let partitions = next.assignments[usize::from(keyspace.assignment)]
         .partitions
         .clone();
-    let assignment = assign(next, rule, partitions)?;
+    let alike = next.live_keyspaces().find(|k| rule_of(next, k) == rule);
+    let assignment = match alike {
+        // With the same replicas, the two can merge later.
+        Some(alike) => {
+            let model = &next.assignments[usize::from(alike.assignment)];
+            let mut assignment = Assignment::new(rule.0, partitions);
+            assignment.replication = rule.1;
+            for (replicas, model) in assignment.partitions.iter_mut().zip(&model.partitions) {
+                let nodes = Vec::from_iter(model.target().iter().map(|it| it.node));
+                replicas.retarget_with(next.epoch, &nodes, &model.followers(), &[]);
+            }
+            assignment
+        }
+        None => assign(next, rule, partitions)?,
+    };
     check_regions(next, &assignment, regional)?;
     keyspace.assignment = assign_alone(next, &keyspace, assignment);
     next.keyspaces[place] = keyspace;
-    check_size(next)
+    Ok(())
 }
 
 /// Returns the failover that keeps a new keyspace out of the suspended region.
@@ -385,12 +402,28 @@ pub(crate) fn rule_of(topology: &Topology, keyspace: &Keyspace) -> Rule {
     (assignment.factor, assignment.replication.clone())
 }
 
-/// Checks that the topology is not too large. While partitions move, it has up to twice as many
-/// replicas.
-pub(crate) fn check_size(next: &Topology) -> Result<(), ChangeError> {
-    match encode_topology(next).len() {
-        len if len > MAX_TOPOLOGY_BYTES / 2 => Err(KeyspaceError::NoRoom.into()),
-        _ => Ok(()),
+/// Checks that the topology after `present` can be stored, if it has `len` bytes. More placements
+/// or replicas must leave half of the room for joins, removals and drops.
+pub fn check_size(present: &Topology, next: &Extended, len: usize) -> Result<(), ChangeError> {
+    let size = |topology: &Topology| {
+        let used = BTreeSet::from_iter(topology.live_keyspaces().map(|it| it.assignment));
+        let factors = used
+            .iter()
+            .map(|it| topology.assignments[usize::from(*it)].factor);
+        (used.len(), factors.map(usize::from).sum::<usize>())
+    };
+    let (before, after) = (size(present), size(&next.topology));
+    let grows = after.0 > before.0 || after.1 > before.1;
+    let placements = after.0 * present.partitioning.count() as usize;
+    let is_tight = len > MAX_TOPOLOGY_BYTES / 2 || placements > MAX_PLACEMENTS / 2;
+    if len <= MAX_TOPOLOGY_BYTES && !(grows && is_tight) {
+        Ok(())
+    } else if next.extension.version < Version::PACKING {
+        Err(ChangeError::NeedsPacking)
+    } else if grows {
+        Err(KeyspaceError::NoRoom.into())
+    } else {
+        Err(ChangeError::TooLarge(len))
     }
 }
 
@@ -428,5 +461,7 @@ fn is_used(topology: &Topology, assignment: usize) -> bool {
     keyspaces.any(|k| usize::from(k.assignment) == assignment)
 }
 
+#[cfg(test)]
+mod sizes;
 #[cfg(test)]
 mod tests;

@@ -24,6 +24,7 @@ mod founding;
 mod keepers;
 mod keyspaces;
 mod losses;
+mod merging;
 mod placement;
 mod proposal;
 mod providers;
@@ -46,8 +47,9 @@ pub use dunlin_protocol::abridge;
 pub use first_format::decode_first_format;
 pub use founding::{Founders, FoundingError};
 pub use keepers::choose_keepers;
-pub use keyspaces::{KeyspaceError, MAX_KEYSPACES};
+pub use keyspaces::{KeyspaceError, MAX_KEYSPACES, check_size};
 pub use losses::Losses;
+pub use merging::mergers;
 pub use placement::Placement;
 pub use proposal::{Move, ProposalError, plan, propose, propose_in_regions};
 pub use providers::Provider;
@@ -59,6 +61,6 @@ pub use shortage::{Shortage, can_do_without, can_renew, name_keyspaces};
 pub use swim::{Swim, SwimConfig, SwimEffect, SwimError};
 pub use topology_codec::{
     MAX_TOPOLOGY_BYTES, TopologyError, decode_extended, decode_topology, encode_extended,
-    encode_topology,
+    encode_plain, encode_topology,
 };
 pub use witness::system_awaits_witness;

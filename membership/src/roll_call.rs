@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use dunlin_protocol::{DataId, Epoch, Extension, NodeId, Topology, Version};
 
-use crate::topology_codec::encode_extended;
+use crate::topology_codec::encode_plain;
 
 /// The hash of the draft to which a founder has pledged itself.
 pub type Pledge = [u8; 32];
@@ -268,7 +268,7 @@ fn pledge_of(draft: &Topology, version: Version) -> Pledge {
         .members
         .iter_mut()
         .for_each(|member| member.address.clear());
-    let encoded = encode_extended(&draft, &Extension::of(version));
+    let encoded = encode_plain(&draft, &Extension::of(version));
     let mut pledge = blake3::derive_key("dunlin pledge 1", &encoded);
     if version >= Version::EXTENSION {
         pledge[..VERSION_TAG.len()].copy_from_slice(VERSION_TAG);

@@ -3,6 +3,7 @@
 use std::io::Read;
 
 use bytes::Bytes;
+use dunlin_protocol::packing::{MAX_UNPACKED_BYTES, pack, unpack};
 use dunlin_protocol::{
     Extended, Extension, InvalidTopology, NeedsFinish, Status, Topology, Version,
 };
@@ -10,16 +11,18 @@ use rmp_serde::decode::ReadReader;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-/// Maximum size of an encoded topology in bytes. This is half of the largest frame.
-pub const MAX_TOPOLOGY_BYTES: usize = 2 << 20;
+/// Maximum size of an encoded topology in bytes. The keepers store it as one value.
+pub const MAX_TOPOLOGY_BYTES: usize = 1 << 20;
+/// Smaller topologies are not worth packing.
+const PACKED_FROM: usize = 16 << 10;
 /// A topology is five levels deep. The limit keeps garbage from exhausting the stack.
 const MAX_DEPTH: usize = 16;
 
 /// The error for bytes that are no valid topology.
 #[derive(Debug, thiserror::Error)]
 pub enum TopologyError {
-    /// There are more than [`MAX_TOPOLOGY_BYTES`] bytes.
-    #[error("a topology has at most {MAX_TOPOLOGY_BYTES} bytes, not {len}")]
+    /// There are more than [`MAX_UNPACKED_BYTES`] bytes.
+    #[error("a topology has at most {MAX_UNPACKED_BYTES} bytes, not {len}")]
     TooLarge {
         /// The number of bytes.
         len: usize,
@@ -78,8 +81,21 @@ pub fn encode_topology(topology: &Topology) -> Bytes {
     encode(topology)
 }
 
-/// Encodes a whole topology. The extension is one more field, which version 1 does not have.
+/// Encodes a whole topology, and packs a large one if its version can.
 pub fn encode_extended(topology: &Topology, extension: &Extension) -> Bytes {
+    let plain = |it: &Topology| encode_plain(it, extension);
+    // A placement takes about 13 bytes, and a keyspace about 150.
+    let placements = topology.assignments.len() * topology.partitioning.count() as usize;
+    let is_large = 13 * placements + 150 * topology.keyspaces.len() > PACKED_FROM;
+    (is_large && extension.version >= Version::PACKING)
+        .then(|| pack(topology, extension.version, plain))
+        .flatten()
+        .unwrap_or_else(|| plain(topology))
+}
+
+/// Encodes a whole topology without packing it. The extension is one more field, which version 1
+/// does not have.
+pub fn encode_plain(topology: &Topology, extension: &Extension) -> Bytes {
     #[derive(Serialize)]
     struct Whole<'a> {
         #[serde(flatten)]
@@ -112,7 +128,7 @@ pub fn decode_topology(bytes: &[u8]) -> Result<Topology, TopologyError> {
 /// Unlike a client, a node skips nothing that it does not know: it would pass the topology on
 /// without that, or decide the next one.
 pub fn decode_extended(bytes: &[u8]) -> Result<Extended, TopologyError> {
-    if bytes.len() > MAX_TOPOLOGY_BYTES {
+    if bytes.len() > MAX_UNPACKED_BYTES {
         return Err(TopologyError::TooLarge { len: bytes.len() });
     }
     // The version comes first, because a newer one explains every other error.
@@ -124,9 +140,13 @@ pub fn decode_extended(bytes: &[u8]) -> Result<Extended, TopologyError> {
     if let Some(version) = version.filter(|it| *it > Version::NEWEST) {
         return Err(TopologyError::Newer(version));
     }
-    let extension = extension?;
+    let unpacked = unpack(bytes)?;
+    let (bytes, extension) = match &unpacked {
+        Some((plain, _)) => (&**plain, tail(plain)?),
+        None => (bytes, extension?),
+    };
     let (mut input, mut unknown) = (bytes, None);
-    let topology: Topology = serde_ignored::deserialize(&mut reader(&mut input), |path| {
+    let mut topology: Topology = serde_ignored::deserialize(&mut reader(&mut input), |path| {
         let path = path.to_string();
         if path != "extension" {
             unknown.get_or_insert(path);
@@ -139,6 +159,9 @@ pub fn decode_extended(bytes: &[u8]) -> Result<Extended, TopologyError> {
     }
     if let Some(field) = unknown {
         return Err(TopologyError::UnknownField(field));
+    }
+    if let Some((_, columns)) = &unpacked {
+        columns.fill(&mut topology)?;
     }
     topology.validate()?;
     let extension = extension.unwrap_or(Extension::of(Version::OLDEST));
@@ -210,7 +233,7 @@ mod tests {
         extension
             .clients
             .insert(topology.keyspaces[1].id, Version::NEWEST);
-        let bytes = encode_extended(&topology, &extension);
+        let bytes = encode_plain(&topology, &extension);
         // A client skips it.
         assert_eq!(
             rmp_serde::from_slice::<Topology>(&bytes).expect("decoded"),
@@ -257,7 +280,7 @@ mod tests {
         extension
             .clients
             .insert(topology.keyspaces[1].id, Version::NEWEST);
-        let bytes = renamed(encode_extended(&topology, &extension), b"clients");
+        let bytes = renamed(encode_plain(&topology, &extension), b"clients");
         assert!(decode_extended(&bytes).is_err());
     }
 
@@ -278,7 +301,7 @@ mod tests {
             decode_extended(&[]),
             Err(TopologyError::Malformed(_))
         ));
-        let huge = vec![0x91; MAX_TOPOLOGY_BYTES + 1];
+        let huge = vec![0x91; MAX_UNPACKED_BYTES + 1];
         assert!(matches!(
             decode_extended(&huge),
             Err(TopologyError::TooLarge { .. })
@@ -293,6 +316,41 @@ mod tests {
             decode_extended(&encode_topology(&contradictory)),
             Err(TopologyError::Invalid(_))
         ));
+    }
+
+    /// Returns a topology that is large enough to be packed, with moves and followers.
+    fn packed() -> (Extended, Bytes) {
+        let mut topology = topology();
+        let assignment = &mut topology.assignments[0];
+        let nodes = [4, 1, 2].map(dunlin_protocol::NodeId);
+        topology.epoch.0 = 1 << 40;
+        for replicas in assignment.partitions.iter_mut().step_by(3) {
+            replicas.retarget_with(topology.epoch, &nodes, &nodes[2..], &nodes[1..2]);
+        }
+        topology.assignments = vec![assignment.clone(); 30];
+        let whole = Extension::of(Version::NEWEST).extend(topology);
+        let bytes = encode_extended(&whole.topology, &whole.extension);
+        (whole, bytes)
+    }
+
+    #[test]
+    fn a_large_topology_is_packed_from_version_5() {
+        let (whole, bytes) = packed();
+        let before = encode_extended(&whole.topology, &Extension::of(Version(4)));
+        assert!(bytes.len() * 10 < before.len());
+        assert!(rmp_serde::from_slice::<Topology>(&before).is_ok());
+        assert_eq!(decode_extended(&bytes).expect("decoded"), whole);
+        let newer = Extension::of(Version(Version::NEWEST.0 + 1));
+        let refused = decode_extended(&encode_extended(&whole.topology, &newer));
+        assert!(matches!(refused, Err(TopologyError::Newer(_))));
+        for at in 0..bytes.len() {
+            let mut damaged = bytes.to_vec();
+            damaged[at] ^= 1 << (at % 8);
+            assert!(decode_extended(&bytes[..at]).is_err());
+            if let Ok(whole) = decode_extended(&damaged) {
+                assert_eq!(whole.topology.validate(), Ok(()));
+            }
+        }
     }
 
     proptest! {

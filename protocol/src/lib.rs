@@ -106,6 +106,6 @@ pub use topology::{
 pub use topology::{ClusterSetting, ClusterSettings};
 pub use topology::{DefaultLevels, ExtendedSettings, FormerName, KeyspaceSettings};
 pub use topology::{Extended, Extension, NeedsFinish, RegionSettings, Replication, Serial};
-pub use topology::{Failover, Hold, RegionOutage};
+pub use topology::{Failover, Hold, RegionOutage, packing};
 pub use trace_parent::{ParseTraceError, TraceParent};
 pub use version::Version;

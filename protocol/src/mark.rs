@@ -149,6 +149,8 @@ marks! {
     KeyspacesListedTogether,
     /// A group merged the cursors of its keyspaces.
     CursorsMerged,
+    /// Keyspaces with equal rules began to share an assignment.
+    AssignmentsMerged,
     /// Catch-up left some watermarks to a later step.
     WatermarksSliced,
     /// A replica had a key settled whose pending proposal was abandoned.

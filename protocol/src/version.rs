@@ -87,6 +87,8 @@ impl Version {
     /// The version that brought chunks below a quorum, deletes that name the version which they
     /// remove, and retries that are recognized after a change of the default TTL.
     pub const PLAIN_WRITES: Self = Self(5);
+    /// The version that brought [packed](crate::packing) topologies, and merges of assignments.
+    pub const PACKING: Self = Self(5);
 
     /// Returns the newest version that both sides support, or `None` if there is none. Each pair
     /// has the oldest and the newest version of one side.

@@ -27,8 +27,8 @@ pub struct UpgradeStatus {
     pub members: Vec<(NodeId, Result<MemberVersion, Error>)>,
     /// The epoch of the topology that has these members.
     epoch: Epoch,
-    /// The members that are leaving.
-    leaving: Vec<NodeId>,
+    /// The members that need not answer.
+    skipped: Vec<NodeId>,
 }
 
 /// The versions of one member.
@@ -51,6 +51,13 @@ impl UpgradeStatus {
         self.version >= self.newest
     }
 
+    /// Lets members that do not answer be no obstacle, like those that are leaving.
+    #[must_use]
+    pub fn skipping_down(mut self) -> Self {
+        self.skipped = self.members.iter().map(|it| it.0).collect();
+        self
+    }
+
     /// Says for each member that keeps the upgrade from being finished why, and what to do.
     pub fn obstacles(&self) -> Vec<String> {
         let obstacle = |(node, answer): &(NodeId, Result<MemberVersion, Error>)| match answer {
@@ -60,7 +67,7 @@ impl UpgradeStatus {
                 member.newest
             )),
             // Its removal may need the new version. It must be upgraded if it ever returns.
-            Err(_) if self.leaving.contains(node) => None,
+            Err(_) if self.skipped.contains(node) => None,
             Err(error) => Some(format!(
                 "node {node} does not answer ({}): start it, or remove it from the cluster",
                 error.status().code()
@@ -93,10 +100,28 @@ impl Client {
     /// Fails with [`Status::PreconditionFailed`] if a member runs an older binary, or does not
     /// answer and is not leaving. After any error, it is safe to call this again.
     pub async fn finish_upgrade(&self, timeout: Duration) -> Result<u16, Error> {
+        self.raise_version(timeout, |it| it).await
+    }
+
+    /// Like [`finish_upgrade`](Self::finish_upgrade), without the members that do not answer. They
+    /// can return only with the newer release.
+    ///
+    /// # Errors
+    /// Fails with [`Status::PreconditionFailed`] if a member runs an older binary.
+    pub async fn finish_upgrade_skipping_down(&self, timeout: Duration) -> Result<u16, Error> {
+        self.raise_version(timeout, UpgradeStatus::skipping_down)
+            .await
+    }
+
+    async fn raise_version(
+        &self,
+        timeout: Duration,
+        judge: fn(UpgradeStatus) -> UpgradeStatus,
+    ) -> Result<u16, Error> {
         let deadline = end_of(timeout);
         let left = || deadline.saturating_duration_since(Instant::now());
         loop {
-            let status = self.upgrade_status().await?;
+            let status = judge(self.upgrade_status().await?);
             if status.is_finished() {
                 // So that what the caller does next finds all members ready for it.
                 let is_told = status.answers().all(|(_, m)| m.cluster >= status.version);
@@ -181,7 +206,7 @@ impl Client {
                 newest,
                 members,
                 epoch: topology.epoch,
-                leaving: leaving.map(|it| it.id).collect(),
+                skipped: leaving.map(|it| it.id).collect(),
             }),
         }
     }

@@ -100,6 +100,20 @@ impl Client {
         self.topology()
     }
 
+    /// Like [`confirm_topology`](Self::confirm_topology), but fails without a majority.
+    #[doc(hidden)]
+    pub async fn majority_topology(&self) -> Result<Arc<Topology>, Error> {
+        let (timeout, began) = (self.core.timeout(), tokio::time::Instant::now());
+        while !self.core.consult_keepers(timeout).await {
+            if began.elapsed() >= timeout {
+                let why = "no majority of the nodes that keep the topology answers, so this view may be outdated: run this where the majority is";
+                return Err(Error::refused(dunlin_protocol::Status::Unavailable, why));
+            }
+            tokio::time::sleep(timeout / 20).await;
+        }
+        Ok(self.topology())
+    }
+
     /// Refreshes the topology, and [confirms](Self::confirm_topology) it if it lacks a keyspace.
     #[doc(hidden)]
     pub async fn topology_with(&self, names: &[&str]) -> Result<Arc<Topology>, Error> {

@@ -141,31 +141,38 @@ impl Core {
     }
 
     /// Asks the keepers for a newer topology, until a majority has none. One node is not enough,
-    /// since it may be partitioned. If too few answer in time, the known topology stands.
-    pub(crate) fn consult_keepers(self: &Arc<Self>, timeout: Duration) -> Boxed<'_, ()> {
+    /// since it may be partitioned. Returns `false` if too few answer in time.
+    pub(crate) fn consult_keepers(self: &Arc<Self>, timeout: Duration) -> Boxed<'_, bool> {
         Box::pin(async move {
             let timeout = (timeout / 2).min(ANSWER_TIMEOUT + 4 * self.distance());
             let called = self.ticks.now();
             let agreed = async {
                 let mut last = self.consulted.clone().lock_owned().await;
                 // A consultation that began after this call answers it, too.
-                if *last <= called {
+                if last.0 <= called {
                     // It outlives this caller, who may have little time left.
                     let core = self.clone();
                     let consulting = tokio::time::timeout(timeout, async move {
                         let began = core.ticks.now();
-                        while !core.keepers_agree().await {}
-                        *last = began;
+                        let is_majority = loop {
+                            if let Some(is_majority) = core.keepers_agree().await {
+                                break is_majority;
+                            }
+                        };
+                        *last = (began, is_majority);
+                        is_majority
                     });
-                    let _ = tokio::spawn(boxed(consulting)).await;
+                    return matches!(tokio::spawn(boxed(consulting)).await, Ok(Ok(true)));
                 }
+                last.1
             };
-            let _ = tokio::time::timeout(timeout, agreed).await;
+            tokio::time::timeout(timeout, agreed).await == Ok(true)
         })
     }
 
-    /// Returns `false` as soon as the client has a newer topology, which may be outdated too.
-    async fn keepers_agree(self: &Arc<Self>) -> bool {
+    /// Returns whether a majority has answered. Returns `None` as soon as the client has a newer
+    /// topology, which may be outdated too.
+    async fn keepers_agree(self: &Arc<Self>) -> Option<bool> {
         let (known, mut asked, mut agreeing) = (self.topology(), JoinSet::new(), Vec::new());
         let keepers = known.keepers.nodes();
         for node in keepers.filter(|_| !Canary::SickNodeVouches.is_planted()) {
@@ -180,7 +187,8 @@ impl Core {
         {
             agreeing.extend(joined.ok().and_then(Result::ok));
         }
-        self.topology().epoch == known.epoch
+        let is_majority = known.keepers.has_quorum(|it| agreeing.contains(&it));
+        (self.topology().epoch == known.epoch).then_some(is_majority)
     }
 
     /// Asks the contact points, because all members may have moved since this client last heard of

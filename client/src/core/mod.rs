@@ -85,8 +85,9 @@ pub(crate) struct Core {
     heard: AtomicU64,
     /// The pool's number of reconnects when the topology was last compared with a node's.
     compared_at: AtomicU64,
-    /// Locked while the keepers are consulted. Holds when that last began.
-    consulted: Arc<tokio::sync::Mutex<dunlin_protocol::Tick>>,
+    /// Locked while the keepers are consulted. Holds when that last began, and whether a majority
+    /// answered.
+    consulted: Arc<tokio::sync::Mutex<(dunlin_protocol::Tick, bool)>>,
     /// Locked during a refresh. Holds the number of the last one that found nothing newer.
     fetching: Arc<tokio::sync::Mutex<u64>>,
     /// The number of refreshes that have begun.

@@ -113,15 +113,19 @@ impl Names {
     }
 }
 
-/// Decodes a topology from MessagePack with named fields. Its size is bounded by the frame it came
-/// in.
+/// Decodes a topology, plain or packed.
 pub(crate) fn decode_topology(bytes: &[u8]) -> Result<Names, ProtocolError> {
     #[derive(Deserialize)]
     struct Tail {
         #[serde(default)]
         extension: Extension,
     }
-    let topology: Topology = rmp_serde::from_slice(bytes)?;
+    let unpacked = dunlin_protocol::packing::unpack(bytes)?;
+    let bytes = unpacked.as_ref().map_or(bytes, |it| &it.0);
+    let mut topology: Topology = rmp_serde::from_slice(bytes)?;
+    if let Some((_, columns)) = &unpacked {
+        columns.fill(&mut topology)?;
+    }
     topology.validate()?;
     Ok(Names {
         topology: Arc::new(topology),

@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use dunlin_protocol::{KeyspaceId, Moving, NodeId, RegionSettings, Setting, Topology};
+use dunlin_protocol::{Epoch, KeyspaceId, Moving, NodeId, RegionSettings, Setting, Topology};
 
 use super::{ChangeError, follow, replicas_of};
-use crate::{keyspaces, witness};
+use crate::{keyspaces, merging, witness};
 
 /// A change of the topology that follows from what the deciding node has seen. Unlike a
 /// [`Change`](dunlin_protocol::Change), it is never sent.
@@ -27,6 +27,8 @@ pub enum Chore {
     NeedAll(Vec<Moving>),
     /// The keyspace `system` gets a replica on a witness.
     EnlistWitness,
+    /// Equal assignments merge, if they last changed by this epoch. All members have adopted it.
+    Merge(Epoch),
     /// An operator gives up damaged replicas that cannot heal. A replica that began after the
     /// number is a new one already. Deprecated: nodes salvage such replicas instead.
     GiveUpDamaged(Vec<(NodeId, Moving)>),
@@ -41,6 +43,7 @@ impl Chore {
                 Self::DoWithout { gone, partitions } => do_without(next, gone, partitions),
                 Self::NeedAll(partitions) => need_all(next, partitions),
                 Self::EnlistWitness => enlist_witness(next)?,
+                Self::Merge(known) => merging::merge(next, *known),
                 Self::GiveUpDamaged(damaged) => give_up_damaged(next, damaged),
             }
             Ok(())
@@ -69,7 +72,11 @@ fn do_without(next: &mut Topology, gone: &[NodeId], partitions: &[Moving]) {
 }
 
 fn need_all(next: &mut Topology, partitions: &[Moving]) {
-    super::failover::forget_watermarks(next);
+    super::failover::forget_watermarks(next, |place, _| {
+        partitions
+            .iter()
+            .any(|it| usize::from(it.assignment) == place)
+    });
     let epoch = next.epoch;
     for moving in partitions {
         if let Some(replicas) = replicas_of(next, *moving)

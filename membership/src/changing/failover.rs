@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use dunlin_protocol::message::RegionChange;
 use dunlin_protocol::{
-    Change, Epoch, Failover, KeyspaceId, Millis, RegionOutage, Serial, Topology,
+    Change, Epoch, Failover, KeyspaceId, Millis, RegionOutage, Replicas, Serial, Topology,
 };
 
 use super::{ChangeError, follow, retarget};
@@ -78,7 +78,7 @@ fn fail_over(
 }
 
 fn restore(next: &mut Topology, region: &str, exported: Epoch) -> Result<(), ChangeError> {
-    let Some(latest) = next.suspension().filter(|it| it.region == region) else {
+    let Some(latest) = next.unexported(region) else {
         return Ok(());
     };
     if latest.epoch > exported {
@@ -87,7 +87,9 @@ fn restore(next: &mut Topology, region: &str, exported: Epoch) -> Result<(), Cha
     }
     let rules = next.assignments.iter_mut().map(|it| &mut it.replication);
     for failover in rules.filter_map(|it| it.failover.as_mut()) {
-        failover.is_restoring = true;
+        if failover.region == region {
+            (failover.is_restoring, failover.complete) = (true, failover.complete.max(Millis(1)));
+        }
     }
     Ok(())
 }
@@ -95,23 +97,18 @@ fn restore(next: &mut Topology, region: &str, exported: Epoch) -> Result<(), Cha
 /// Refuses changes that would cost the suspended region its unexported writes: its nodes cannot
 /// leave, and cannot get new replicas and lose them again. Only an accepted loss overrides this.
 pub(super) fn check_members(topology: &Topology, change: &Change) -> Result<(), ChangeError> {
-    let Some(Failover { region, .. }) = topology.suspension() else {
-        return Ok(());
-    };
     let leaver = match change {
         Change::Leave(node) | Change::Replace { gone: node, .. } => Some(*node),
         Change::Join(_) | Change::Set { .. } => None,
         _ => return Ok(()),
     };
-    let leavers = topology.staying().filter(|it| Some(it.id) == leaver);
-    if topology
-        .active()
-        .chain(leavers)
-        .any(|it| it.region == *region)
-    {
-        return Err(ChangeError::Suspended(region.clone()));
+    let mut leavers = topology.staying().filter(|it| Some(it.id) == leaver);
+    let is_active = |it: &&Failover| topology.active().any(|member| member.region == it.region);
+    let endangered = leavers.find_map(|it| topology.unexported(&it.region));
+    match endangered.or(topology.suspension().filter(is_active)) {
+        Some(failover) => Err(ChangeError::Suspended(failover.region.clone())),
+        None => Ok(()),
     }
-    Ok(())
 }
 
 /// Ends the failovers whose region has copied everything or has left, and moves homes back.
@@ -130,7 +127,7 @@ pub(super) fn conclude(before: &Topology, next: &mut Topology) -> Result<(), Cha
             .iter()
             .filter(|it| it.region == failover.region);
         let is_copied =
-            failover.is_restoring && assignment.partitions.iter().all(|it| it.new.is_none());
+            !failover.awaits_export() && assignment.partitions.iter().all(|it| it.new.is_none());
         if !is_copied && members.clone().next().is_some() {
             continue;
         }
@@ -145,11 +142,16 @@ pub(super) fn conclude(before: &Topology, next: &mut Topology) -> Result<(), Cha
     if has_ended { retarget(next) } else { Ok(()) }
 }
 
-/// Notes that the survivors of a failover may have lost writes that the region still has.
-pub(super) fn forget_watermarks(next: &mut Topology) {
-    let rules = next.assignments.iter_mut().map(|it| &mut it.replication);
-    for failover in rules.filter_map(|it| it.failover.as_mut()) {
-        failover.complete = Millis::NONE;
+/// Notes that the survivors of a failover may have lost writes that the region still has. During a
+/// restore, that takes a loss in a partition which is being copied.
+pub(super) fn forget_watermarks(next: &mut Topology, loses: impl Fn(usize, &Replicas) -> bool) {
+    for (place, assignment) in next.assignments.iter_mut().enumerate() {
+        let mut copying = assignment.partitions.iter().filter(|it| it.new.is_some());
+        if let Some(failover) = &mut assignment.replication.failover
+            && (failover.awaits_export() || copying.any(|it| loses(place, it)))
+        {
+            (failover.complete, failover.epoch) = (Millis::NONE, next.epoch);
+        }
     }
 }
 

@@ -27,7 +27,9 @@ pub(super) fn give_up(next: &mut Topology, gone: &[NodeId]) -> Result<(), Change
     for node in gone {
         leave(next, *node)?;
     }
-    super::failover::forget_watermarks(next);
+    super::failover::forget_watermarks(next, |_, it| {
+        !it.meets_every_quorum(|node| !gone.contains(&node))
+    });
     let epoch = next.epoch;
     let staying = next.staying().next().map(|member| member.id);
     for assignment in &mut next.assignments {

@@ -3,7 +3,7 @@
 use dunlin_protocol::{Keyspace, KeyspaceId, Level, RegionSettings, Serial, Setting, Topology};
 
 use super::{ChangeError, follow};
-use crate::keyspaces::{KeyspaceError, assign, check_levels, check_size, rule_of};
+use crate::keyspaces::{KeyspaceError, assign, check_levels, rule_of};
 use crate::replication::rule_with;
 
 /// Returns the settings that take a region out of a keyspace, or `None` if it does not name it.
@@ -53,6 +53,6 @@ pub fn leave_region(
         }
         let place = usize::from(named.assignment);
         next.assignments[place] = assign(next, rule, next.assignments[place].partitions.clone())?;
-        check_size(next)
+        Ok(())
     })
 }

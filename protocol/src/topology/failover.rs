@@ -14,7 +14,7 @@ use crate::time::Millis;
 pub struct Failover {
     /// The region.
     pub region: String,
-    /// The epoch of the failover.
+    /// The epoch of the failover, or of the last loss since. An export from before is incomplete.
     pub epoch: Epoch,
     /// When it was decided.
     pub at: Millis,
@@ -26,9 +26,19 @@ pub struct Failover {
     pub is_restoring: bool,
 }
 
+impl Failover {
+    /// Whether the region may have writes that the cluster lacks, and that were not exported. That
+    /// happens again if the sources of a restore are lost.
+    pub fn awaits_export(&self) -> bool {
+        !self.is_restoring || self.complete == Millis::NONE
+    }
+}
+
 impl fmt::Display for Failover {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let state = if self.is_restoring {
+        let state = if self.is_restoring && self.awaits_export() {
+            "left with an older copy, because its restore has lost its sources: run `dunlin region restore NAME` again"
+        } else if self.is_restoring {
             "being restored: its homes move back once it has copied the data"
         } else {
             "suspended after a failover: once its nodes are back, run `dunlin region restore NAME`"
@@ -91,6 +101,22 @@ impl Topology {
     /// Returns the failover of a keyspace, while its region is suspended.
     pub fn suspension_of(&self, keyspace: KeyspaceId) -> Option<&Failover> {
         self.assignments[usize::from(self.keyspace(keyspace)?.assignment)].suspension()
+    }
+
+    /// Returns the latest failover of a region that [awaits an export](Failover::awaits_export).
+    pub fn unexported(&self, region: &str) -> Option<&Failover> {
+        let all = self
+            .assignments
+            .iter()
+            .flat_map(|it| &it.replication.failover);
+        all.filter(|it| it.region == region && it.awaits_export())
+            .max_by_key(|it| it.epoch)
+    }
+
+    /// Returns the failover of a keyspace, while it awaits an export.
+    pub fn unexported_of(&self, keyspace: KeyspaceId) -> Option<&Failover> {
+        let failover = self.replication(keyspace)?.failover.as_ref();
+        failover.filter(|it| it.awaits_export())
     }
 
     /// The [staying](Self::staying) members outside the suspended region. If none of those can

@@ -13,6 +13,7 @@ mod failover;
 mod former_name;
 mod hold;
 mod keyspace;
+pub mod packing;
 mod quorums;
 mod replica_set;
 mod replicas;

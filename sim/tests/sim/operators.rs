@@ -81,6 +81,21 @@ fn an_upgrade_does_not_wait_for_a_dead_node_that_is_leaving() {
 }
 
 #[test]
+fn an_upgrade_can_skip_a_node_that_is_down() {
+    Cluster::new(3).version(4).seeds(0..1).run(async |net| {
+        let (client, time) = (net.client().await?, Duration::from_secs(30));
+        assert!(client.finish_upgrade_skipping_down(time).await.is_err());
+        net.crash(3);
+        assert!(tokio::time::timeout(time, net.upgrade()).await.is_err());
+        assert!(client.finish_upgrade(time).await.is_err());
+        let newest = dunlin_protocol::Version::NEWEST.0;
+        assert_eq!(client.finish_upgrade_skipping_down(time).await?, newest);
+        client.put("a", "1").await?;
+        Ok(())
+    });
+}
+
+#[test]
 fn impossible_changes_fail_and_lose_nothing() {
     Cluster::new(1)
         .seeds(0..1)

@@ -241,3 +241,31 @@ fn survival_counts_the_replicas_that_default_levels_need() {
     assert_eq!(check(&at, "k", local, local), (0, false));
     assert_eq!(check(&finished(&at), "k", local, local), (1, false));
 }
+
+#[test]
+fn a_restore_that_loses_its_sources_needs_another_export() {
+    let failed = finished(&made(fail(&cluster(), RegionOutage::LossyFailover)));
+    let restoring = made(bring_back(&failed, failed.epoch));
+    let lose = |nodes: &[u64]| {
+        let (gone, epoch) = (nodes.iter().copied().map(NodeId).collect(), restoring.epoch);
+        let mut at = made(next_topology(&restoring, &Change::Recover { gone, epoch }));
+        while at
+            .assignments
+            .iter()
+            .flat_map(|it| &it.partitions)
+            .any(|it| it.new.is_some())
+        {
+            at = finished(&at);
+        }
+        at
+    };
+    assert_eq!(of(&lose(&[4]), "home").replication.failover, None);
+    let stranded = lose(&[4, 5, 6]);
+    assert!(stranded.unexported("eu").is_some() && stranded.suspension().is_none());
+    let refused = next_topology(&stranded, &Change::Leave(NodeId(1)));
+    assert_eq!(refused, Err(ChangeError::Suspended("eu".into())));
+    let stale = bring_back(&stranded, restoring.epoch);
+    assert!(matches!(stale, Err(ChangeError::Outdated(_))));
+    let restored = made(bring_back(&stranded, stranded.epoch));
+    assert_eq!(of(&restored, "home").replication.failover, None);
+}

@@ -8,8 +8,8 @@ use dunlin_client::{Client, NodeId, boxed, join_all, retry};
 use dunlin_protocol::message::{PageEntry, RegionChange, ReplicaPage, Unit};
 use dunlin_protocol::register::{RecordView, View};
 use dunlin_protocol::{
-    ChunkKey, Consistency, Content, Epoch, Key, Keyspace, Level, Manifest, Millis, PartitionId,
-    RecordHead, Stamp, Topology,
+    ChunkKey, Condition, Consistency, Content, Epoch, Key, Keyspace, Level, Manifest, Millis,
+    PartitionId, RecordHead, Stamp, Topology,
 };
 
 use super::AdminError;
@@ -44,6 +44,8 @@ pub struct LostWrite {
     /// Whether it must not be applied unseen: the cluster may have a later write, or the key had a
     /// write in flight, which may have failed.
     pub needs_review: bool,
+    /// What holds until the cluster writes the key again. Empty if the write needs review.
+    pub conditions: Vec<Condition>,
 }
 
 /// Lists the lost writes of one keyspace, by merging the pages of all nodes.
@@ -59,15 +61,12 @@ pub struct LostWrites<'a> {
 }
 
 impl Abandoned {
-    /// Returns `None` if the region is not suspended.
+    /// Returns `None` if a majority of the keepers says that the region has nothing to export.
     pub async fn find(client: &Client, region: &str) -> Result<Option<Self>, AdminError> {
         client.refresh_topology().await?;
-        let topology = client.confirm_topology().await;
+        let topology = client.majority_topology().await?;
         check_name(&topology, region)?;
-        let epoch = topology
-            .suspension()
-            .filter(|it| it.region == region)
-            .map(|it| it.epoch);
+        let epoch = topology.unexported(region).map(|it| it.epoch);
         Ok(epoch.map(|epoch| Self {
             nodes: members_of(&topology, region, |it| {
                 !topology.newcomers.contains_key(&it.id)
@@ -81,7 +80,8 @@ impl Abandoned {
     /// The keyspaces that were failed over.
     pub fn keyspaces(&self) -> impl Iterator<Item = &Keyspace> {
         let all = self.topology.live_keyspaces();
-        all.filter(|it| self.topology.suspension_of(it.id).is_some())
+        let failover = |it: &Keyspace| self.topology.unexported_of(it.id);
+        all.filter(move |it| failover(it).is_some_and(|it| it.region == self.region))
     }
 
     /// Begins to list the lost writes of a keyspace.
@@ -106,7 +106,7 @@ impl Abandoned {
             region: self.region.clone(),
             exported: self.epoch,
         };
-        let is_made = |it: &Topology| it.suspension().is_none();
+        let is_made = |it: &Topology| it.unexported(&self.region).is_none();
         Ok(client
             .change_region(&change, CHANGE_TIMEOUT, is_made)
             .await?)
@@ -233,7 +233,7 @@ impl LostWrites<'_> {
                 it.status()
             ))
         })?;
-        let failover = self.of.topology.suspension_of(self.keyspace.id);
+        let failover = self.of.topology.unexported_of(self.keyspace.id);
         let now = self.client.cluster_time().unwrap_or_default();
         Ok(lost(
             &key,
@@ -277,6 +277,10 @@ fn lost(
     let is_unclear = records.len() > 1 || current.wall() >= failed_at || may_be_collected;
     let write = |it: &&RecordView| {
         let matters = !it.head.version.is_zero() && (is_live || it.head.is_live(now));
+        let needs_review = is_unclear || current > it.head.version;
+        // Together, the two name a tombstone, or a key that was never written.
+        let absent = (!is_live).then_some(Condition::Absent);
+        let conditions = absent.into_iter().chain([Condition::Version(current)]);
         matters.then(|| LostWrite {
             key: key.clone(),
             head: it.head,
@@ -286,7 +290,8 @@ fn lost(
                 .clone()
                 .filter(|_| it.head.is_live(now))
                 .unwrap_or(Content::Tombstone),
-            needs_review: is_unclear || current > it.head.version,
+            needs_review,
+            conditions: conditions.filter(|_| !needs_review).collect(),
         })
     };
     records[known.map_or(0, |at| at + 1)..]

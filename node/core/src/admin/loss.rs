@@ -149,15 +149,16 @@ impl KeyspaceLoss {
         let is_down = |node: &NodeId| damage.gone.contains(node);
         let short = hit.iter().filter(|it| !it.has_quorum(|n| !is_down(&n)));
         let down = short.flat_map(|it| it.nodes().filter(|node| it.since(*node).is_some()));
-        let abandoned = assignment.suspension().and_then(|Failover { region, .. }| {
-            if gone.iter().any(|it| damage.topology.is_in(*it, region)) {
+        let failover = assignment.replication.failover.as_ref();
+        let abandoned = failover.and_then(|it @ Failover { region, .. }| {
+            if it.awaits_export() && gone.iter().any(|it| damage.topology.is_in(*it, region)) {
                 let lost = "The writes that a failover has left only on these nodes can no longer \
                             be exported";
                 return Some(lost.to_owned());
             }
-            (incomplete > 0).then(|| {
+            (incomplete > 0 || it.is_restoring && loses_quorum).then(|| {
                 format!(
-                    "The suspended region {region:?} has an older copy: afterwards, run \
+                    "The region {region:?} has an older copy: afterwards, run \
                      `dunlin region restore {region:?}` and import its files"
                 )
             })

@@ -44,6 +44,8 @@ pub(crate) struct Prepared {
     pub(crate) encoded: Bytes,
     /// The topology with its extension. Empty if that is not known.
     pub(crate) encoded_whole: Bytes,
+    /// The same for clients that cannot unpack it.
+    pub(crate) encoded_plain: Bytes,
 }
 
 impl Computation {

@@ -123,9 +123,14 @@ pub struct Holdings {
 }
 
 impl Holdings {
-    /// Returns what the node `me` holds once it knows `topology`. It may have missed some epochs
-    /// before that one.
+    /// Returns what the node `me` holds once it knows `topology`, which no merge has led to.
     pub(crate) fn under(&self, me: NodeId, topology: &Topology) -> Self {
+        self.moved(me, None, topology)
+    }
+
+    /// Returns what the node `me` holds once `topology` replaces its `last` one. It may have missed
+    /// epochs between them.
+    pub(crate) fn moved(&self, me: NodeId, last: Option<&Topology>, topology: &Topology) -> Self {
         // Keyspaces change generations together, so `system` stands for all of them here.
         let known = self.stale.iter().filter_map(|(partition, stored)| {
             let id = stored.without_generation();
@@ -134,13 +139,20 @@ impl Holdings {
         });
         let generations: BTreeSet<_> = known.collect();
         let epoch = topology.epoch;
-        let share = |before: Option<u16>, assignment: u16| {
+        let share = |before: Option<u16>, assignment: u16, model: KeyspaceId| {
             let assignment = &topology.assignments[usize::from(assignment)];
             let partitions = topology.partitioning.all().zip(&assignment.partitions);
             let held = partitions.map(|(partition, replicas)| {
                 let mut held = self.held(before, partition);
                 held.is_empty |= Canary::OldHomeReturns.is_planted()
                     && assignment.replication.failover.is_some();
+                if let Some(lower) = replicas.since(me).filter(|it| *it < held.since)
+                    && let Some(last) = last.and_then(|it| it.replicas(model, partition))
+                    && (last.new.is_none() && last.since(me) == Some(held.since))
+                {
+                    // Its assignment has merged with another (docs/protocol.md 2.4).
+                    held.since = lower;
+                }
                 held.under(me, replicas, epoch, |generation| {
                     !generations
                         .contains(&(partition, KeyspaceId::SYSTEM.in_generation(generation)))
@@ -153,14 +165,21 @@ impl Holdings {
         let mut places = BTreeMap::new();
         for keyspace in &topology.keyspaces {
             let assignment = keyspace.assignment;
-            let before = self.share_of(keyspace.id).or_else(|| {
-                // Nothing is stored for a new one yet, so it can join any other with its replicas.
-                let mut known = topology.keyspaces.iter();
-                known.find_map(|k| self.share_of(k.id).filter(|_| k.assignment == assignment))
-            });
+            // Nothing is stored for a new one yet, so it can join any other with its replicas.
+            let alike = (topology.keyspaces.iter()).filter(|it| it.assignment == assignment);
+            let mut models = std::iter::once(keyspace).chain(alike).map(|it| it.id);
+            let model = models.find(|it| self.share_of(*it).is_some());
+            let model = model.unwrap_or(keyspace.id);
+            let before = self.share_of(model);
             let place = places.entry((assignment, before)).or_insert_with(|| {
-                shares.push(share(before, assignment));
-                shares.len() as u16 - 1
+                let share = (assignment, share(before, assignment, model));
+                shares
+                    .iter()
+                    .position(|it| *it == share)
+                    .unwrap_or_else(|| {
+                        shares.push(share);
+                        shares.len() - 1
+                    }) as u16
             });
             keyspaces.push((keyspace.id, *place));
         }
@@ -172,7 +191,7 @@ impl Holdings {
             });
         let mut next = Self {
             keepers,
-            shares,
+            shares: shares.into_iter().map(|it| it.1).collect(),
             keyspaces,
             stale: self.stale.clone(),
         };
@@ -269,6 +288,8 @@ impl Holdings {
             .share_of(keyspace)
             .and_then(|it| self.shares.get(usize::from(it)));
         let mut share = share.cloned().unwrap_or_default();
+        // Where nothing is kept, they lead to nothing, and not to the present replica.
+        (share.iter_mut()).for_each(|it| it.generation = (it.generation + 1) % GENERATIONS);
         for (partition, stored) in kept.iter().map(|it| (it.0, self.holding(keyspace, it.0))) {
             let mut earlier = (1..GENERATIONS)
                 .rev()

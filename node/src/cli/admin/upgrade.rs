@@ -39,6 +39,9 @@ enum Task {
         /// Skip the confirmation. Required if stdin is not a terminal
         #[arg(long, short)]
         yes: bool,
+        /// Do not wait for nodes that are down. They can return only with the new release
+        #[arg(long)]
+        skip_down: bool,
     },
 }
 
@@ -55,7 +58,7 @@ pub(crate) async fn run(
 ) -> Result<(), Failure> {
     with_client(common, async |client| match upgrade.task {
         Task::Status => status(common, client, output).await,
-        Task::Finish { yes } => finish(common, client, yes, output).await,
+        Task::Finish { yes, skip_down } => finish(common, client, yes, skip_down, output).await,
     })
     .await
 }
@@ -153,9 +156,13 @@ async fn finish(
     common: &Common,
     client: &Client,
     yes: bool,
+    skips_down: bool,
     output: &mut Output,
 ) -> Result<(), Failure> {
-    let status = client.upgrade_status().await?;
+    let mut status = client.upgrade_status().await?;
+    if skips_down {
+        status = status.skipping_down();
+    }
     if status.is_finished() {
         let line = format!("the cluster has version {} already", status.version);
         return output.result(&line, [("version", status.version.into())]);
@@ -186,13 +193,17 @@ async fn finish(
             return Err(Failure::local("nothing was changed"));
         }
     }
-    let version = client
-        .finish_upgrade(common.change_timeout())
-        .await
-        .map_err(|error| {
-            Failure::from(error)
-                .advice("`dunlin upgrade status` shows which nodes can still be rolled back")
-        })?;
+    let finished = if skips_down {
+        client
+            .finish_upgrade_skipping_down(common.change_timeout())
+            .await
+    } else {
+        client.finish_upgrade(common.change_timeout()).await
+    };
+    let version = finished.map_err(|error| {
+        Failure::from(error)
+            .advice("`dunlin upgrade status` shows which nodes can still be rolled back")
+    })?;
     let line = format!("the cluster has version {version}");
     output.result(&line, [("version", version.into())])
 }

@@ -3,11 +3,12 @@
 use dunlin_node::Node;
 use dunlin_protocol::message::{PeerReplyBody, PeerRequest};
 use dunlin_protocol::{
-    Action, Change, Condition, Edit, Expiry, KeyspaceId, Level, Mutation, Operation, Setting,
-    Stamp, Status,
+    Action, Change, Condition, Edit, Epoch, Expiry, KeyspaceId, Level, Mutation, Operation,
+    Setting, Stamp, Status,
 };
 
 use super::net::{Body, Message, Net, increment, operation, put, read, value};
+use super::upgrades::{finish, lock_all};
 
 /// Lets a node create a keyspace, and returns its id.
 pub(super) fn create(net: &mut Net, node: usize, name: &str) -> KeyspaceId {
@@ -469,5 +470,49 @@ fn nodes_add_up_what_each_of_them_has_counted() {
         net.pass(100);
         let written = net.operate(0, within(keyspace, probe()));
         assert_eq!(written.status, FITS, "{}", written.message);
+    }
+}
+
+#[test]
+fn equal_assignments_merge_and_keep_their_keys() {
+    let mut net = Net::new(3);
+    lock_all(&mut net);
+    assert_eq!(finish(&mut net, 0, Epoch(1)).status, Status::Ok);
+    net.pass_seconds(1);
+    let both = ["a", "b"].map(|name| create(&mut net, 0, name));
+    await_all(&mut net, both[1]);
+    let keys = || (0..20).map(|it| format!("k{it}"));
+    let is_settled = |net: &Net| {
+        let mut all = net
+            .nodes
+            .iter()
+            .flat_map(|it| &it.placement().topology().assignments);
+        all.all(|it| it.partitions.iter().all(|it| it.new.is_none()))
+    };
+    // Two replicas of each key begin anew, so their `since` differs from that in `default`.
+    for (keyspace, replicas) in [(both[0], 1), (both[1], 1), (both[0], 3), (both[1], 3)] {
+        for key in keys() {
+            let written = net.operate(0, within(keyspace, put(&key, "1", Level::All)));
+            assert_eq!(written.status, Status::Ok, "{}", written.message);
+        }
+        replicate(&mut net, 0, keyspace, replicas);
+        net.pass(100);
+        await_newest(&mut net);
+        while !is_settled(&net) {
+            net.pass(100);
+        }
+    }
+    let count = |net: &Net| net.nodes[0].placement().topology().assignments.len();
+    assert!(count(&net) > 1);
+    net.pass_seconds(45);
+    assert_eq!(count(&net), 1);
+    net.restart(1);
+    net.pass_seconds(5);
+    for (keyspace, key) in both
+        .into_iter()
+        .flat_map(|it| keys().map(move |key| (it, key)))
+    {
+        let found = net.operate(1, within(keyspace, read(&key, Level::All)));
+        assert_eq!(value(&found), Some(&b"1"[..]), "{}", found.message);
     }
 }

@@ -109,6 +109,14 @@ impl Operator {
             .iter()
             .any(|it| it.replication.failover.is_some())
         {
+            if journal.topology().unexported(region).is_some() {
+                // The restore has lost its sources.
+                journal
+                    .insist("restore again", async || {
+                        self.restore(region, &mut export).await
+                    })
+                    .await;
+            }
             journal.pause(RETRY).await;
         }
         if let Some(version) = abandoned {

@@ -4,7 +4,7 @@ use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use dunlin_membership::{Placement, encode_extended, encode_topology};
+use dunlin_membership::{Placement, encode_extended, encode_plain, encode_topology};
 use dunlin_protocol::{
     Epoch, Extended, Extension, KeyspaceId, NodeId, PartitionId, Topology, Version,
 };
@@ -182,11 +182,13 @@ impl TopologyStore {
                 replicas.old = replicas.target().to_vec();
             }
             match self.placement().extension() {
-                Some(it) if version >= Version::EXTENSION => encode_extended(&topology, it),
+                Some(it) if version >= Version::EXTENSION => encode_plain(&topology, it),
                 _ => encode_topology(&topology),
             }
-        } else if self.is_whole() && version >= Version::EXTENSION {
+        } else if self.is_whole() && version >= Version::PACKING {
             self.for_peer()
+        } else if self.is_whole() && version >= Version::EXTENSION {
+            self.current.encoded_plain.clone()
         } else {
             self.current.encoded.clone()
         }
@@ -209,8 +211,9 @@ impl TopologyStore {
     /// Stages a topology, with the node's holdings under it.
     pub(super) fn stage(&mut self, whole: Extended) {
         let (me, before) = (self.me, self.current.holdings.clone());
+        let last = self.placement().topology().clone();
         self.begin_storing(whole.topology.epoch, move || {
-            let holdings = before.under(me, &whole.topology);
+            let holdings = before.moved(me, Some(&last), &whole.topology);
             let placement = Placement::new(whole.topology.into()).extended(whole.extension);
             prepare(placement, holdings.into())
         });
@@ -277,9 +280,11 @@ impl TopologyStore {
 fn prepare(placement: Placement, holdings: Arc<Holdings>) -> Prepared {
     let topology = placement.topology();
     let whole = |extension| encode_extended(topology, extension);
+    let plain = |extension| encode_plain(topology, extension);
     Prepared {
         encoded: encode_topology(topology),
         encoded_whole: placement.extension().map(whole).unwrap_or_default(),
+        encoded_plain: placement.extension().map(plain).unwrap_or_default(),
         placement: placement.into(),
         holdings,
     }

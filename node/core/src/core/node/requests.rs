@@ -137,7 +137,13 @@ impl Node {
             }
             ClientRequest::Topology { epoch } => {
                 let topology = self.gossip.topologies.for_client(version, epoch);
-                self.reply_client(now, to, ReplyBody::Topology(topology), out);
+                let body = if topology.len() + 1024 > dunlin_protocol::frame::MAX_BODY_LEN {
+                    let why = "the topology is too large for this client: use 0.1.3 or later";
+                    ReplyBody::Outcome(Outcome::because(Status::VersionMismatch, why))
+                } else {
+                    ReplyBody::Topology(topology)
+                };
+                self.reply_client(now, to, body, out);
             }
             ClientRequest::Change { change, epoch } => self.with_jobs(now, out, |jobs, cx| {
                 jobs.topology.want_change(change, Some(waiter(epoch)), cx)

@@ -56,7 +56,7 @@ impl Fallbacks {
         let is_copying =
             keyspace != KeyspaceId::TOPOLOGY && replicas.is_some_and(|it| it.is_copying(me));
         let is_abandoned = topology
-            .suspension_of(keyspace)
+            .unexported_of(keyspace)
             .is_some_and(|it| topology.is_in(me, &it.region));
         is_abandoned || self.wanted.contains(&pair) || is_copying && !is_full
     }

@@ -29,7 +29,7 @@ impl Replica {
                 "it has not learned of the failover yet",
             ));
         }
-        let Some(failover) = topology.suspension_of(scan.keyspace) else {
+        let Some(failover) = topology.unexported_of(scan.keyspace) else {
             return Err(refuse(
                 Status::PreconditionFailed,
                 "the keyspace is not failed over",

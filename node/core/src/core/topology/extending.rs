@@ -1,7 +1,7 @@
 //! Carries the extension of a topology over to the next one (docs/protocol.md 2.4).
 
 use bytes::Bytes;
-use dunlin_membership::{ChangeError, MAX_TOPOLOGY_BYTES, Placement, encode_extended};
+use dunlin_membership::{ChangeError, MAX_TOPOLOGY_BYTES, Placement, check_size, encode_extended};
 use dunlin_membership::{KeyspaceError, rename_keyspace};
 use dunlin_protocol::phrase::STOP_NODE;
 use dunlin_protocol::{Cell, Change, ExtendedSettings, Hold, KeyspaceId, Millis, OpId, Times};
@@ -154,8 +154,10 @@ pub(super) fn in_next_epoch(topology: &Topology) -> Topology {
     }
 }
 
-/// Encodes a proposal. Refuses one that no node would decode.
-pub(super) fn encode(next: &Extended) -> Result<Bytes, Outcome> {
+const _: () = assert!(MAX_TOPOLOGY_BYTES <= dunlin_storage::MAX_VALUE_LEN);
+
+/// Encodes what follows `present`. Refuses what no node would store or decode.
+pub(super) fn encode(present: &Topology, next: &Extended) -> Result<Bytes, Outcome> {
     if let Err(error) = next.validate() {
         return Err(Outcome::because(
             Status::PreconditionFailed,
@@ -163,9 +165,7 @@ pub(super) fn encode(next: &Extended) -> Result<Bytes, Outcome> {
         ));
     }
     let encoded = encode_extended(&next.topology, &next.extension);
-    if encoded.len() > MAX_TOPOLOGY_BYTES {
-        let error = ChangeError::TooLarge(encoded.len());
-        return Err(Outcome::because(error.status(), error.to_string()));
-    }
+    check_size(present, next, encoded.len())
+        .map_err(|error| Outcome::because(error.status(), error.to_string()))?;
     Ok(encoded)
 }

@@ -121,6 +121,8 @@ pub(crate) struct Reconfigurer {
     finished: usize,
     /// For how many rounds they have waited.
     waits: u32,
+    /// An epoch that all members have adopted, and since when this node knows that.
+    common_epoch: Option<(Epoch, Tick)>,
     /// The epoch after which this node has imposed a topology.
     imposed: Option<Epoch>,
     /// A topology that was decided, and that the node should adopt.

@@ -88,7 +88,7 @@ impl Plan {
         extending::note_creations(&mut next, self.now);
         lost::note_losses(present, &mut next, is_alive);
         auto_remove::note_replacements(present, &mut next);
-        let encoded = extending::encode(&next)?;
+        let encoded = extending::encode(present, &next)?;
         Ok((next, encoded))
     }
 }

@@ -4,9 +4,9 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use dunlin_membership::{Chore, system_awaits_witness};
+use dunlin_membership::{Chore, mergers, system_awaits_witness};
 use dunlin_protocol::message::PeerRequest;
-use dunlin_protocol::{Change, Holder, Moving, NodeId, Serial, Tick, Version};
+use dunlin_protocol::{Change, Epoch, Holder, Moving, NodeId, Serial, Tick, Version};
 
 use super::soundness::REPORTED_WITHIN;
 use super::{Reconfigurer, Step};
@@ -24,6 +24,9 @@ const LOOK_TURNS: u64 = 7;
 /// Maximum number of rounds for which finished partitions wait for others. Each epoch costs all
 /// nodes some work.
 const MOST_WAITS: u32 = 5;
+/// How long all members must have known two placements before these merge. By then, no stored
+/// cursor is left of an earlier replica with the same `since`.
+const MERGE_AFTER: Duration = Duration::from_secs(15);
 
 impl Reconfigurer {
     /// What follows [`begin_round`](Self::begin_round). The node hands out all replies after each
@@ -49,7 +52,7 @@ impl Reconfigurer {
 
     /// Finishes what enough members have copied, if it is this node's turn.
     fn take_turn(&mut self, cx: &mut JobContext<'_, '_>) {
-        let mut partitions = self.finished(cx);
+        let (mut partitions, ripe) = (self.finished(cx), self.ripe_epoch(cx));
         if self.keeper_in_turn(cx) != Some(cx.me) || !matches!(self.step, Step::Idle) {
             return;
         }
@@ -70,6 +73,9 @@ impl Reconfigurer {
         }
         self.rely_on_healthy_replicas(cx);
         let topology = cx.placement.topology();
+        if let Some(known) = ripe.filter(|it| !mergers(topology, *it).is_empty()) {
+            self.want_chore(Chore::Merge(known), cx);
+        }
         if cx
             .placement
             .extension()
@@ -80,6 +86,21 @@ impl Reconfigurer {
         {
             self.want_chore(Chore::EnlistWitness, cx);
         }
+    }
+
+    /// Returns an epoch that all members have had for [`MERGE_AFTER`], once in each such period.
+    fn ripe_epoch(&mut self, cx: &Context<'_>) -> Option<Epoch> {
+        let (topology, now) = (cx.placement.topology(), cx.now.tick);
+        let is_due = |it: &mut (Epoch, Tick)| now.since(it.1) >= MERGE_AFTER;
+        let ripe = self.common_epoch.take_if(is_due);
+        let has_adopted = |node| {
+            topology.newcomers.contains_key(&node) || cx.peers.has_epoch(node, topology.epoch)
+        };
+        if topology.members.iter().all(|it| has_adopted(it.id)) {
+            self.common_epoch.get_or_insert((topology.epoch, now));
+        }
+        let can_merge = cx.placement.extension()?.version >= Version::PACKING;
+        ripe.filter(|_| can_merge && can_look(cx)).map(|it| it.0)
     }
 
     fn look_after_restart(&mut self, cx: &mut JobContext<'_, '_>) {

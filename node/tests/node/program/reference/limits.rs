@@ -129,7 +129,8 @@ fn the_page_has_the_real_limits() {
         ("Name of a keyspace", bytes(Keyspace::MAX_NAME), ""),
         ("Delimiters in the prefix of `--partition-by`", count(KeyPrefix::MAX_DEPTH), ""),
         ("Name of the cluster, a region or a zone, and an address", bytes(Founders::MAX_TEXT), ""),
-        ("Topology, with all members, keyspaces and placements", bytes(MAX_TOPOLOGY_BYTES), "A change that would exceed it is refused"),
+        ("Topology, with all members, keyspaces and placements", bytes(MAX_TOPOLOGY_BYTES), "Compressed from version 5. Keyspaces may use half, and the rest is for rebalancing. Clients before 0.1.3 need it to fit 4 MiB uncompressed"),
+        ("Different replica settings, times the partitions", count(dunlin_protocol::packing::MAX_PLACEMENTS / 2), "An altered keyspace counts separately until it has been rebalanced"),
         ("Nodes that `dunlin node join` gives one machine", count(constant("node/src/cli/cluster", "MAX_NODES")), ""),
     ]);
     section(page, "A node", &[

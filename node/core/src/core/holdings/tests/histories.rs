@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use dunlin_membership::next_topology;
+use dunlin_membership::{Chore, next_topology};
 use dunlin_protocol::{
     Change, KeyspaceId, MemberChange, Moving, NodeId, PartitionId, PreferenceList, ReplicaSet,
     Setting, SplitMix, Topology,
@@ -23,6 +23,10 @@ enum Break {
     Forgets,
     /// What a node holds follows the keyspace to another assignment (2.4).
     Follows,
+    /// A replica keeps its data when its assignment merges (2.4).
+    Carries,
+    /// A merge waits until all nodes know both placements (2.4).
+    Waits,
 }
 
 type Place = (KeyspaceId, PartitionId);
@@ -77,8 +81,8 @@ struct History {
     confirmed: BTreeMap<Place, u64>,
     /// The last write of each key before it was collected.
     collected: BTreeMap<Place, u64>,
-    /// How many confirmed writes were read, keys collected, and partitions copied.
-    seen: [u32; 3],
+    /// How many confirmed writes were read, keys collected, partitions copied, and merges made.
+    seen: [u32; 4],
 }
 
 impl History {
@@ -101,7 +105,7 @@ impl History {
             writes: 0,
             confirmed: BTreeMap::new(),
             collected: BTreeMap::new(),
-            seen: [0; 3],
+            seen: [0; 4],
         }
     }
 
@@ -110,7 +114,10 @@ impl History {
     }
 
     fn step(&mut self) {
+        // Moves only end while no changes come.
+        let is_calm = self.writes % 100 >= 25;
         match self.below(20) {
+            0 | 1 if is_calm => self.copy(),
             0 | 1 => self.change(),
             2..5 => self.learn(),
             5 => self.discard(),
@@ -118,6 +125,7 @@ impl History {
             10 => self.finish(),
             11..15 => self.write(),
             15 => self.collect(),
+            16 if self.writes.is_multiple_of(4) => self.merge(),
             _ => self.read(),
         }
     }
@@ -161,8 +169,44 @@ impl History {
             let stays = |id| place(&node.topology, id) == place(&self.newest, id);
             node.holdings.keyspaces.retain(|(id, _)| stays(*id));
         }
-        node.holdings = node.holdings.under(node.id, &self.newest);
+        let last = Some(&node.topology).filter(|_| self.broken != Break::Carries);
+        node.holdings = node.holdings.moved(node.id, last, &self.newest);
         node.topology = self.newest.clone();
+        for keyspace in node.topology.live_keyspaces() {
+            for partition in (0..PARTITIONS as u16).map(PartitionId) {
+                let replicas = node.topology.replicas(keyspace.id, partition);
+                let since = replicas.and_then(|it| it.since(node.id));
+                if since.is_some_and(|it| !node.holdings.answers(keyspace.id, partition, it)) {
+                    let violation = format!("node {} is silent for {}", node.id, keyspace.id);
+                    self.violation.get_or_insert(violation);
+                }
+            }
+        }
+    }
+
+    /// The partitions without keys finish their moves, and equal assignments merge.
+    fn merge(&mut self) {
+        let mut partitions = Vec::new();
+        for (assignment, of) in (0..).zip(&self.newest.assignments) {
+            let all = self.newest.partitioning.all().zip(&of.partitions);
+            partitions.extend(all.skip(PARTITIONS as usize).map(|(partition, it)| Moving {
+                assignment,
+                partition,
+                number: it.number,
+            }));
+        }
+        let known = self.nodes.iter().map(|it| it.topology.epoch).min();
+        let known = known.filter(|_| self.broken != Break::Waits);
+        let merge = Chore::Merge(known.unwrap_or(self.newest.epoch));
+        let node = NodeId(1);
+        if let Ok(Some(next)) = merge.next_topology(&self.newest) {
+            self.newest = next;
+            self.seen[3] += 1;
+        } else if let Ok(Some(next)) =
+            next_topology(&self.newest, &Change::Copied { node, partitions })
+        {
+            self.newest = next;
+        }
     }
 
     /// The engine of a node gives up a part of what the node has forgotten.
@@ -328,8 +372,8 @@ fn is_quorum(list: &PreferenceList, answers: &[(usize, usize, Place)]) -> bool {
 }
 
 /// Returns the first violation, and what the histories have seen.
-fn run(seeds: std::ops::Range<u64>, broken: Break) -> (Option<String>, [u32; 3]) {
-    let mut seen = [0; 3];
+fn run(seeds: std::ops::Range<u64>, broken: Break) -> (Option<String>, [u32; 4]) {
+    let mut seen = [0; 4];
     for seed in seeds {
         let mut history = History::new(seed, broken);
         for _ in 0..1_000 {
@@ -350,13 +394,15 @@ fn nothing_is_lost_or_comes_back_while_keyspaces_change() {
     let seeds = seeds.and_then(|seeds| seeds.parse().ok()).unwrap_or(10);
     let (violation, seen) = run(0..seeds, Break::Nothing);
     assert_eq!(violation, None);
-    assert!(seen.iter().all(|count| *count > 20), "{seen:?}");
+    assert!(seen[..3].iter().all(|count| *count > 20), "{seen:?}");
+    assert!(seen[3] > 0, "no assignments have merged");
 }
 
 /// To save time, the search begins a little before the first seed that shows the damage.
 #[test]
 fn broken_rules_are_noticed() {
-    for (broken, from) in [(Break::Forgets, 0), (Break::Follows, 280)] {
+    use Break::{Carries, Follows, Forgets, Waits};
+    for (broken, from) in [(Forgets, 10), (Follows, 50), (Carries, 0), (Waits, 120)] {
         let (violation, _) = run(from..from + 1_000, broken);
         assert!(violation.is_some(), "{broken:?}");
     }
