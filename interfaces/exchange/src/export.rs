@@ -151,6 +151,7 @@ async fn read(
                 attributes: std::mem::take(&mut download.attributes),
                 expiry: Expiry::of_time(download.expires_at),
                 version: Some(download.version),
+                conditions: Vec::new(),
                 ..Row::new(run[0].key.clone(), first)
             }]);
             loop {
@@ -193,6 +194,7 @@ fn row_of(entry: &Entry) -> Row {
         attributes: entry.attributes.clone(),
         expiry: Expiry::of_time(entry.expires_at),
         version: Some(entry.version),
+        conditions: Vec::new(),
         ..Row::new(entry.key.clone(), entry.value.clone())
     }
 }

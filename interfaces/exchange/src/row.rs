@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use dunlin_protocol::{Attributes, Key, Millis, Stamp};
+use dunlin_protocol::{Attributes, Condition, Key, Millis, Stamp};
 
 /// The columns of an exported table. The last one is never empty, so each row ends in a quote.
 pub(crate) const COLUMNS: [&str; 9] = [
@@ -34,6 +34,9 @@ pub struct Row {
     pub expiry: Expiry,
     /// The version that an export has read. An import makes new versions, and leaves this `None`.
     pub version: Option<Stamp>,
+    /// What the key must hold for an import to store the row. Only JSON Lines are written with
+    /// them, and only with [`Condition::Version`] and [`Condition::Absent`].
+    pub conditions: Vec<Condition>,
 }
 
 /// When the value of a row expires.
@@ -61,6 +64,7 @@ impl Row {
             attributes: Attributes::default(),
             expiry: Expiry::Unnamed,
             version: None,
+            conditions: Vec::new(),
         }
     }
 

@@ -3,7 +3,7 @@
 use std::io::{self, Write};
 
 use dunlin_protocol::forms::{is_unprintable, printable};
-use dunlin_protocol::{Attributes, Status, WHOLE_LEN};
+use dunlin_protocol::{Attributes, Condition, Status, WHOLE_LEN};
 use flate2::Compression;
 use flate2::write::GzEncoder;
 
@@ -180,6 +180,13 @@ fn object(row: &Row, value: &[u8], offset: Option<u64>, out: &mut Vec<u8>) -> io
         }
         if let Some(version) = row.version {
             write!(out, ",\"version\":\"{version}\"")?;
+        }
+        for condition in &row.conditions {
+            match condition {
+                Condition::Version(version) => write!(out, ",\"if_version\":\"{version}\"")?,
+                Condition::Absent => out.extend(b",\"if_absent\":true"),
+                _ => return Err(io::Error::other("a row cannot have this condition")),
+            }
         }
     }
     out.write_all(b"}\n")

@@ -385,6 +385,9 @@ impl<F: FnMut(Event)> Import<F> {
 fn is_about_row(error: &Error) -> bool {
     matches!(
         error.status(),
-        Status::ValueTooLarge | Status::InvalidKey | Status::InvalidArgument
+        Status::ValueTooLarge
+            | Status::InvalidKey
+            | Status::InvalidArgument
+            | Status::PreconditionFailed
     )
 }

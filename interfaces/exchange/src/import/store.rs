@@ -57,7 +57,9 @@ impl Store {
 
     /// Whether a row can be part of a batch.
     pub(super) fn is_plain(row: &Row) -> bool {
-        row.value.len() <= Batch::MAX_ITEM_BYTES && !Client::may_be_lock(row.key.as_bytes())
+        row.value.len() <= Batch::MAX_ITEM_BYTES
+            && row.conditions.is_empty()
+            && !Client::may_be_lock(row.key.as_bytes())
     }
 
     /// Sends plain rows in batches. Returns whether each is stored. The other rows need
@@ -181,9 +183,12 @@ impl Store {
         }
     }
 
-    /// Adds the attributes and the expiry of a row to its write.
+    /// Adds the conditions, the attributes and the expiry of a row to its write.
     fn complete(&self, write: Write, row: &Row) -> Write {
         let mut write = write.consistency(self.level);
+        for condition in &row.conditions {
+            write = write.condition(condition.clone());
+        }
         for (name, value) in &row.attributes.0 {
             write = write.attribute(name, value);
         }

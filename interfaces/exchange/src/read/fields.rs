@@ -6,7 +6,7 @@ use std::fmt;
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use dunlin_protocol::forms::parse_integer;
-use dunlin_protocol::{Attributes, Key, Millis, Stamp, parse_ttl};
+use dunlin_protocol::{Attributes, Condition, Key, Millis, Stamp, parse_ttl};
 use serde::de::{Deserialize, Deserializer, MapAccess, Visitor};
 use serde_json::value::RawValue;
 
@@ -17,7 +17,15 @@ use crate::hex;
 use crate::row::{COLUMNS, Expiry, Row};
 
 /// The fields of Dunlin's other lists, and of the items of a batch.
-const OTHER_FIELDS: [&str; 5] = ["key_base64", "value_base64", "value_omitted", "ttl", "op"];
+const OTHER_FIELDS: [&str; 7] = [
+    "key_base64",
+    "value_base64",
+    "value_omitted",
+    "ttl",
+    "op",
+    "if_version",
+    "if_absent",
+];
 /// What `dunlin get --json` adds. Without the last one, they are somebody's data.
 const GET_FIELDS: [&str; 4] = ["code", "message", "len", "blake3"];
 /// What `dunlin scan --json` adds in a merging keyspace. They repeat the parts of the key.
@@ -254,6 +262,22 @@ fn own(fields: &[Field<'_>]) -> Result<Piece, String> {
     }
     if let Some(json) = text(fields, "attributes")? {
         piece.row.attributes = attributes(&json)?;
+    }
+    match text(fields, "if_absent")?.as_deref() {
+        Some("true") => piece.row.conditions.push(Condition::Absent),
+        Some("false") | None => {}
+        Some(other) => {
+            return Err(format!(
+                "`if_absent` is {}, not true or false",
+                excerpt(other)
+            ));
+        }
+    }
+    if let Some(version) = text(fields, "if_version")? {
+        let version = version
+            .parse()
+            .map_err(|error| format!("`if_version`: {error}"))?;
+        piece.row.conditions.push(Condition::Version(version));
     }
     let expiry = expiry(fields)?;
     piece.names_expiry = expiry.is_some();

@@ -13,7 +13,7 @@ use dunlin_durable::{Draft, Kind};
 use dunlin_exchange::{Expiry, Format, Row, Writer};
 use dunlin_node::admin::abandoned::{Abandoned, LostWrite, LostWrites};
 use dunlin_protocol::forms::unquote;
-use dunlin_protocol::{Content, Status};
+use dunlin_protocol::{Condition, Content, Status};
 use serde_json::json;
 
 use crate::cli::failure::Failure;
@@ -92,7 +92,12 @@ pub(super) async fn run(
             ));
         }
         if !files.is_empty() {
-            say("note: applying a file overwrites what its keys get from now on");
+            say(
+                "note: puts.jsonl and deletes.jsonl leave out, and name, each key that is written from now on. The review files overwrite it",
+            );
+            say(
+                "note: the files do not keep a transaction together: if a keyspace has transactions, review all its files before you apply any",
+            );
         } else if task.without_node.is_empty() && !output.is_json() {
             say("the region has no write that the cluster lacks");
         }
@@ -108,6 +113,12 @@ pub(super) async fn run(
     }
     if !task.export_only && !task.no_wait {
         wait(common, client, None).await?;
+        if let Some(failover) = client.topology().unexported(name) {
+            return Err(Failure::new(
+                Status::PreconditionFailed,
+                failover.to_string(),
+            ));
+        }
     }
     let listed = files
         .iter()
@@ -195,17 +206,22 @@ impl Sink {
             cannot,
         ) = (write, |error| cannot(path, &error));
         let Some(attributes) = content.attributes() else {
-            let line = match str::from_utf8(key.as_bytes()) {
+            let mut line = match str::from_utf8(key.as_bytes()) {
                 Ok(key) => json!({ "op": "delete", "key": key }),
                 Err(_) => {
                     json!({ "op": "delete", "key_base64": BASE64_STANDARD.encode(key.as_bytes()) })
                 }
             };
+            // The key has a value, or its lost delete would not matter.
+            if let [Condition::Version(version)] = write.conditions[..] {
+                line["if_version"] = version.to_string().into();
+            }
             return writeln!(self.deletes, "{line}").map_err(cannot);
         };
         let mut row = Row::new(key.clone(), content.bytes().cloned().unwrap_or_default());
         (row.value_len, row.version) = (content.full_len(), Some(head.version));
         (row.attributes, row.expiry) = (attributes.clone(), Expiry::of_time(head.expires_at));
+        row.conditions.clone_from(&write.conditions);
         let Some(manifest) = content.manifest() else {
             return self.puts.row(&row).map_err(cannot);
         };
