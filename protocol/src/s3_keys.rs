@@ -1,8 +1,8 @@
 //! The S3 keys of tokens.
 //!
 //! SigV4 needs the secret itself, but the cluster stores only a token's hash, and backups contain
-//! that. So a secret is a keyed hash of the token's hash, under a seed that backups leave out. It
-//! needs no record of its own, and is revoked with its token.
+//! that. So a secret is a keyed hash of the token's hash, under a seed that plain backups omit.
+//! It needs no record of its own, and is revoked with its token.
 
 use std::fmt;
 

@@ -18,8 +18,10 @@ pub const INVITATIONS: &[u8] = b"invitations";
 pub const WRITABLE: [&[u8]; 3] = [TOKENS, ISSUER, INVITATIONS];
 /// How far unfinished restores are.
 pub const RESTORES: &[u8] = b"restores";
-/// The seed of all S3 secret keys. Backups leave it out.
+/// The seed of all S3 secret keys. Only encrypted backups have it.
 pub const S3_SEED: &[u8] = b"s3-seed";
+/// The [internal](crate::Key::INTERNAL) key under which any keyspace holds its CORS rules.
+pub const CORS: &[u8] = b"\xff\xf8\xfc\xf5\xfe\xf9\xf7\xfb\xf6\xfd\xfa\xf5\xf8\xfe\xf7\xfccors";
 
 /// Whether clients may write the record with this key. Internal keys hold Redis scripts.
 pub fn is_writable(key: &[u8]) -> bool {
@@ -122,6 +124,11 @@ impl FailedBackup {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn cors_rules_have_an_internal_key() {
+        assert_eq!(CORS, [crate::Key::INTERNAL, b"cors"].concat());
+    }
 
     #[test]
     fn a_backup_from_the_future_has_no_age() {

@@ -2,11 +2,14 @@
 
 use std::collections::BTreeSet;
 
+use dunlin_client::Client;
 use dunlin_protocol::Millis;
+use dunlin_protocol::system::Backups;
 use futures_util::{Stream, StreamExt, stream};
 
 use crate::error::{Damage, Error};
 use crate::format::{Manifest, RunName, Saved};
+use crate::pace::retry;
 use crate::run::Run;
 use crate::store::{READS, Store};
 
@@ -59,6 +62,25 @@ pub(crate) fn manifests(
 ) -> impl Stream<Item = (RunName, Result<Option<Manifest>, Error>)> + Unpin {
     let read = move |name| async move { (name, store.manifest(name).await) };
     stream::iter(names).map(read).buffered(READS)
+}
+
+/// Returns whether the cluster was bootstrapped again since a run. It then has the same id.
+pub(crate) async fn is_reset_since(run: &Manifest, client: &Client) -> Result<bool, Error> {
+    let topology = client.topology();
+    let Some((last, _)) = run.members.last_key_value() else {
+        // A run of an older release that could read the tokens has left this record.
+        let system = client.in_keyspace("system");
+        return match retry(|| system.get(Backups::KEY)).await {
+            Ok(record) => Ok(record.is_none() && run.tokens.is_some()),
+            Err(error) if error.status() == dunlin_client::Status::Forbidden => Ok(false),
+            Err(error) => Err(error.into()),
+        };
+    };
+    let common = run.members.iter();
+    let agreeing = common.filter_map(|(node, data)| Some(topology.member(*node)?.data == *data));
+    Ok(agreeing
+        .max()
+        .map_or(*last >= topology.next_node, |any| !any))
 }
 
 impl Run {

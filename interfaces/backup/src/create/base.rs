@@ -3,13 +3,14 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use dunlin_client::Client;
 use dunlin_protocol::{ClusterId, KeyspaceId, Millis, Stamp};
 use futures_util::StreamExt;
 use object_store::path::Path;
 use tokio::time::Instant;
 
 use super::BackupOptions;
-use crate::catalog::{Catalog, manifests};
+use crate::catalog::{Catalog, is_reset_since, manifests};
 use crate::error::Error;
 use crate::format::{Claim, LeaseName, Name, RunName, Saved};
 use crate::store::{Listed, Store};
@@ -42,12 +43,12 @@ impl Base {
     /// Finds the best stored states, of all keyspaces or of `only` one.
     pub(super) async fn find(
         store: &Store,
-        cluster: ClusterId,
+        client: &Client,
         options: &BackupOptions,
         only: Option<KeyspaceId>,
         now: Millis,
     ) -> Result<Self, Error> {
-        let catalog = Catalog::load(store).await?;
+        let (catalog, cluster) = (Catalog::load(store).await?, client.topology().cluster);
         check_cluster(&catalog.0, cluster)?;
         let finished = catalog.0.first().map_or(Stamp::ZERO, |name| name.id);
         let mut base = Self {
@@ -69,6 +70,12 @@ impl Base {
                 read => read?,
             };
             if let Some(manifest) = manifest {
+                if name.id == finished && Box::pin(is_reset_since(&manifest, client)).await? {
+                    return Err(Error::OtherCluster(format!(
+                        "the target has a backup from before this cluster was bootstrapped ({}): `dunlin restore` brings it back. Give new backups a folder or a prefix of their own",
+                        name.path()
+                    )));
+                }
                 if name.scope == scope_in(store, scope) {
                     in_scope = Some(Vec::from_iter(manifest.keyspaces.iter().map(|it| it.id)));
                 }

@@ -15,6 +15,7 @@ mod pass;
 mod record;
 mod retries;
 mod scan;
+mod service;
 mod steps;
 mod survey;
 mod trickle;
@@ -99,6 +100,7 @@ pub struct Backup {
     checks: Checks,
     merges: Merges,
     chunk_lists: ChunkLists,
+    cors: service::Cors,
     /// For how many milliseconds the keyspaces keep deleted keys, and in which epoch.
     kept: (Epoch, BTreeMap<KeyspaceId, u64>),
     /// The highest id of a run that this or one of its retries has generated or seen.
@@ -145,6 +147,7 @@ impl Backup {
             checks: Checks::default(),
             merges: Merges::default(),
             chunk_lists: ChunkLists::default(),
+            cors: BTreeMap::new(),
             kept: Default::default(),
             last_id: Arc::default(),
             follows: false,

@@ -213,11 +213,12 @@ impl Pass {
     ) -> Result<(), Error> {
         let partitions = (lane * width..(lane + 1) * width).map(|it| PartitionId(it as u16));
         let mut open = BTreeSet::from_iter(partitions.clone());
+        let timeout = self.feed_timeout();
         let changes = self.client.changes().partitions(partitions).since(since);
         let mut changes = changes
             .mark_claims()
             .fresh_since(self.started)
-            .timeout(self.timeout);
+            .timeout(timeout);
 
         if self.limit_bytes.is_some() {
             changes = changes.page_bytes(SHORT_PAGE_BYTES);
@@ -234,7 +235,9 @@ impl Pass {
                 Ok(Some(page)) => page,
                 Ok(None) => break,
                 Err(error)
-                    if !self.is_held && Box::pin(self.is_due_to_full_disks(&error)).await =>
+                    if !self.is_held
+                        && Box::pin(self.can_scan_instead(&error, timeout < self.timeout))
+                            .await =>
                 {
                     return Box::pin(self.scan(lane, open, sender)).await;
                 }

@@ -1,12 +1,12 @@
-//! Reads partitions with quorum scans, if full disks keep all their replicas from catching up. The
-//! change feed needs one replica that has every write, whereas a scan merges several.
+//! Reads partitions with quorum scans, if full disks or a copy keep their replicas from catching
+//! up. The change feed needs one replica that has every write, whereas a scan merges several.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use dunlin_client::{Consistency, Entry, Health, Level, Retries, ScanCursor, Status};
 use dunlin_client::{boxed, join_all};
-use dunlin_protocol::PartitionId;
+use dunlin_protocol::{PartitionId, Replicas};
 use tokio::sync::mpsc;
 
 use super::pass::{LaneEvent, Page, Pass};
@@ -15,6 +15,8 @@ use crate::format::{Body, Record, Value};
 
 /// How long a node may take to report its health.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long the change feed waits for a copy that its quorums need.
+const COPY_TIMEOUT: Duration = Duration::from_secs(4);
 
 impl Pass {
     /// Returns the level at which a read sees all writes that a run promises.
@@ -26,10 +28,36 @@ impl Pass {
         }
     }
 
-    /// Returns whether full disks may have caused an error of the change feed.
-    pub(super) async fn is_due_to_full_disks(&self, error: &dunlin_client::Error) -> bool {
+    fn any_partition(&self, is_it: impl Fn(&Replicas) -> bool) -> bool {
+        let topology = self.client.topology();
+        let all = topology.partitioning.all();
+        let mut all = all.filter_map(|it| topology.replicas(self.keyspace, it));
+        all.any(|it| it.new.is_some() && is_it(it))
+    }
+
+    /// Returns how long the change feed may stall.
+    pub(super) fn feed_timeout(&self) -> Duration {
+        if !self.is_held && self.any_partition(|it| !it.has_quorum(|node| !it.is_copying(node))) {
+            self.timeout.min(COPY_TIMEOUT + 4 * self.client.distance())
+        } else {
+            self.timeout
+        }
+    }
+
+    /// Returns whether a copy or full disks may have caused an error of the change feed.
+    pub(super) async fn can_scan_instead(
+        &self,
+        error: &dunlin_client::Error,
+        was_hurried: bool,
+    ) -> bool {
+        if was_hurried && error.is_transient() {
+            return true;
+        }
         if error.status() != Status::Unavailable {
             return false;
+        }
+        if self.any_partition(|_| true) {
+            return true;
         }
         let (client, timeout) = (&self.client, STATUS_TIMEOUT + 4 * self.client.distance());
         let members = Vec::from_iter(client.topology().members.iter().map(|it| it.id));

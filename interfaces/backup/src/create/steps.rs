@@ -30,6 +30,7 @@ impl Backup {
         let id = self.generate_id();
         let work = self.work(id).await?;
         Box::pin(self.read_keyspaces(id, &work, &mut survey, is_last)).await?;
+        Box::pin(self.read_cors(&survey)).await;
         let present = self.client.topology();
         if present.epoch <= survey.topology.epoch && present != survey.topology {
             // The keyspaces were chosen by a topology that a rollback has undone.
@@ -86,7 +87,11 @@ impl Backup {
             .held
             .as_ref()
             .is_some_and(|it| it.covers(&keyspaces, self.client.draw_op_id().wall()));
-        let cluster = survey.topology.cluster;
+        let (cluster, members) = (
+            survey.topology.cluster,
+            survey.topology.members.iter().take(8),
+        );
+        let cors = |id: &_| Some((*id, self.cors.get(id)?.1.clone()?));
         Manifest {
             name: RunName {
                 id,
@@ -105,6 +110,9 @@ impl Backup {
             part_of,
             is_held,
             precedes_hold: self.options.holds_transactions && !is_held,
+            members: members.map(|it| (it.id, it.data)).collect(),
+            service: survey.service.clone(),
+            cors: ids.iter().filter_map(cors).collect(),
         }
     }
 
@@ -115,7 +123,8 @@ impl Backup {
         let newest = match &mut self.base {
             Some(base) => base.adopt_full_runs(&self.store, cluster, now).await?,
             None => {
-                let base = Base::find(&self.store, cluster, &self.options, self.only, now).await?;
+                let base =
+                    Base::find(&self.store, &self.client, &self.options, self.only, now).await?;
                 if base.resumes_full && !std::mem::replace(&mut self.options.is_full, true) {
                     self.progress
                         .note("this run resumes an unfinished full backup".to_owned());

@@ -13,6 +13,7 @@ use tokio::time::Instant;
 use super::Backup;
 use super::retries::{Failed, STALL};
 use crate::error::Error;
+use crate::format::Service;
 use crate::pace::RETRY_TIMEOUT;
 use crate::restore::is_temporary;
 
@@ -23,6 +24,7 @@ pub(super) struct Survey {
     pub(super) began: Millis,
     pub(super) now: Millis,
     pub(super) tokens: Option<ByteBuf>,
+    pub(super) service: Option<Service>,
     pub(super) topology: Arc<Topology>,
     pub(super) keyspaces: Vec<Keyspace>,
     /// What the run skips. Its passes add to this.
@@ -80,11 +82,16 @@ impl Backup {
             let dropped = || unknown(&self.options.keyspaces[0]);
             return Err(failed.into_iter().next().unwrap_or_else(dropped).error);
         }
+        let (tokens, mut service) = tokens.unwrap_or_default().unzip();
+        if let Some(service) = &mut service {
+            service.settings = self.client.cluster_settings();
+        }
         Ok(Survey {
             started,
             began,
             now,
-            tokens: tokens.unwrap_or_default(),
+            tokens,
+            service,
             topology,
             keyspaces,
             failed,
@@ -119,15 +126,21 @@ impl Backup {
         }
     }
 
-    async fn tokens(&self, timeout: Duration) -> Result<Option<ByteBuf>, Error> {
+    async fn tokens(&self, timeout: Duration) -> Result<Option<(ByteBuf, Service)>, Error> {
         let system = self.client.in_keyspace("system");
         match Retries::within(timeout)
             .run(|| system.get(Tokens::KEY))
             .await
         {
-            Ok(Some(found)) => Ok(Some(found.value.to_vec().into())),
+            Ok(Some(found)) => {
+                let service = self.read_seed(timeout).await?;
+                Ok(Some((found.value.to_vec().into(), service)))
+            }
             // Without a record, a restore would look for the tokens of an older run.
-            Ok(None) => Ok(Tokens::default().to_bytes().ok().map(ByteBuf::from)),
+            Ok(None) => Ok(Tokens::default()
+                .to_bytes()
+                .ok()
+                .map(|it| (it.into(), Service::default()))),
             Err(error) if error.status() == Status::Forbidden => {
                 self.progress.note(
                     "the backup has no tokens, and its age shows in no metric: both need a cluster admin's certificate".to_owned(),

@@ -1,6 +1,9 @@
 //! [`Manifest`] and [`Claim`]: what a finished run has, and what unfinished work needs.
 
-use dunlin_protocol::{ClusterId, Keyspace, KeyspaceId, Millis, Stamp};
+use std::collections::BTreeMap;
+
+use dunlin_protocol::{ClusterId, ClusterSettings, DataId, Keyspace, KeyspaceId};
+use dunlin_protocol::{Millis, NodeId, Stamp};
 use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
 
@@ -35,6 +38,30 @@ pub(crate) struct Manifest {
     /// Whether it only prepares such a run.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) precedes_hold: bool,
+    /// The directories of the first members, which tell bootstraps apart. Empty before 0.1.3.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) members: BTreeMap<NodeId, DataId>,
+    /// `None` if the tokens could not be read.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) service: Option<Service>,
+    /// The CORS rules of the keyspaces that have any.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) cors: BTreeMap<KeyspaceId, ByteBuf>,
+}
+
+/// What a cluster has beside its keyspaces and tokens.
+#[derive(Clone, PartialEq, Default, Serialize, Deserialize)]
+pub(crate) struct Service {
+    pub(crate) settings: ClusterSettings,
+    pub(crate) has_s3_keys: bool,
+    /// The record of their seed, if the target is encrypted.
+    pub(crate) s3_seed: Option<ByteBuf>,
+}
+
+impl std::fmt::Debug for Service {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Service").finish_non_exhaustive()
+    }
 }
 
 /// How the keyspaces of a run were chosen.

@@ -35,7 +35,7 @@ pub(crate) use block::{Body, Chunk, Record, Records, Value};
 pub(crate) use cipher::{Cipher, DataKey, KeyId};
 pub(crate) use index::{Block, Extent, Index};
 pub(crate) use key_file::KeyFile;
-pub(crate) use manifest::{Choice, Claim, Layer, Manifest, Saved};
+pub(crate) use manifest::{Choice, Claim, Layer, Manifest, Saved, Service};
 pub(crate) use names::{ChunkName, KeyName, LeaseName, MarkerName, Name, RunName, SegmentName};
 pub(crate) use settings::Settings;
 

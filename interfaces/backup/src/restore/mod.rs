@@ -8,6 +8,7 @@ mod fit;
 mod journal;
 mod load;
 mod plan;
+mod service;
 mod sources;
 mod steps;
 mod wave;
@@ -20,7 +21,7 @@ use dunlin_protocol::{Keyspace, Millis, Rights, Stamp, Tokens};
 
 use self::fit::Fitted;
 use self::journal::{Attempt, Entry};
-use crate::format::{Layer, RunName};
+use crate::format::{Layer, RunName, Service};
 use crate::moment::Moment;
 use crate::progress::Progress;
 use crate::store::Store;
@@ -33,7 +34,7 @@ const TEMPORARY: &str = "restoring.";
 #[non_exhaustive]
 pub struct RestoreOptions {
     /// The names of the keyspaces in the backup. If there are none, all are restored, and another
-    /// cluster also gets the tokens.
+    /// cluster also gets the tokens, the cluster settings and the S3 keys.
     pub keyspaces: Vec<String>,
     /// The name that the only one of `keyspaces` gets.
     pub new_name: Option<String>,
@@ -75,6 +76,8 @@ pub struct Restore {
     keyspaces: Vec<Planned>,
     /// The tokens that the cluster lacks.
     tokens: Tokens,
+    /// What else it lacks.
+    service: Service,
 }
 
 /// A keyspace that a restore brings back.
@@ -107,6 +110,7 @@ pub struct Planned {
     run_name: RunName,
     layers: Vec<Layer>,
     fitted: Fitted,
+    cors: Option<serde_bytes::ByteBuf>,
     /// Where it begins.
     entry: Entry,
     /// The attempt that had its entry at the time of the plan.

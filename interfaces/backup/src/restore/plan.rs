@@ -11,9 +11,9 @@ use super::fit::fit;
 use super::journal::{self, Attempt, Entry, Journal};
 use super::sources::{Source, Sources};
 use super::{Planned, Restore, RestoreOptions, Start};
-use crate::catalog::{Catalog, manifests};
+use crate::catalog::{Catalog, is_reset_since, manifests};
 use crate::error::Error;
-use crate::format::{Name, RunName, Settings};
+use crate::format::{Name, RunName, Service, Settings};
 use crate::moment::{Moment, utc};
 use crate::pace::retry;
 use crate::progress::Progress;
@@ -49,6 +49,7 @@ impl Restore {
             options,
             keyspaces: Vec::new(),
             tokens: Tokens::default(),
+            service: Service::default(),
         };
         let sources = match Box::pin(restore.interrupted(&journal, &topology)).await? {
             Some((attempt, sources)) => {
@@ -82,10 +83,11 @@ impl Restore {
             return Err(Error::Exists(taken));
         }
         // A cluster that still runs has lost no token, and must not get back a revoked one.
-        let is_foreign = catalog.0[0].cluster != RunName::tag_of(topology.cluster);
+        let is_foreign = catalog.0[0].cluster != RunName::tag_of(topology.cluster)
+            || Box::pin(restore.follows_reset()).await?;
         let present = restore.present_tokens().await?;
         if restore.options.keyspaces.is_empty() && is_foreign {
-            restore.plan_tokens(catalog, &present, now).await?;
+            Box::pin(restore.plan_tokens(catalog, &present, now)).await?;
         }
         restore.note_access(&present, now);
         let ended = restore.keyspaces.iter().map(|it| it.ended).max();
@@ -96,6 +98,17 @@ impl Restore {
             ));
         }
         Ok(restore)
+    }
+
+    /// Returns whether the cluster was bootstrapped again since the newest run that is restored.
+    async fn follows_reset(&self) -> Result<bool, Error> {
+        let Some(newest) = self.keyspaces.iter().max_by_key(|it| it.run) else {
+            return Ok(false);
+        };
+        match self.store.manifest(newest.run_name).await? {
+            Some(manifest) => is_reset_since(&manifest, &self.client).await,
+            None => Ok(false),
+        }
     }
 
     /// Finds an interrupted restore that was asked for the same and has left something. Returns all
@@ -258,6 +271,7 @@ impl Restore {
             source: source.saved.name,
             layers: source.saved.layers,
             fitted,
+            cors: source.cors,
             entry,
             earlier: earlier.map(|it| it.attempt.id),
             leftover,
@@ -296,16 +310,19 @@ impl Restore {
     }
 
     /// Returns the tokens of the newest run that has them, and is no newer than the keyspaces.
-    async fn saved_tokens(&self, Catalog(mut runs): Catalog) -> Result<Tokens, Error> {
+    async fn saved_tokens(
+        &self,
+        Catalog(mut runs): Catalog,
+    ) -> Result<(Tokens, Option<Service>), Error> {
         let newest = self.keyspaces.iter().map(|it| it.run).max();
         runs.retain(|run| Some(run.id) <= newest);
         let mut read = manifests(&self.store, runs);
         while let Some((run, manifest)) = read.next().await {
             let record = match manifest {
                 Err(Error::Damaged(_)) => None,
-                manifest => manifest?.and_then(|it| it.tokens),
+                manifest => manifest?.and_then(|it| Some((it.tokens?, it.service))),
             };
-            let Some(record) = record else {
+            let Some((record, service)) = record else {
                 continue;
             };
             if Some(run.id) != newest {
@@ -315,11 +332,12 @@ impl Restore {
                 ));
             }
             return Tokens::from_bytes(&record)
+                .map(|tokens| (tokens, service))
                 .map_err(|_| Error::damaged(run.path(), "has tokens that cannot be read"));
         }
         self.progress
             .note("no token is restored, because no run has any. Saving them needs a cluster admin's certificate".to_owned());
-        Ok(Tokens::default())
+        Ok(Default::default())
     }
 
     async fn present_tokens(&self) -> Result<Tokens, Error> {
@@ -348,7 +366,8 @@ impl Restore {
         present: &Tokens,
         now: Millis,
     ) -> Result<(), Error> {
-        let saved = self.saved_tokens(catalog).await?;
+        let (saved, service) = self.saved_tokens(catalog).await?;
+        self.plan_service(service).await?;
         for (name, token) in saved.0.into_iter().filter(|(_, it)| !it.has_ended(now)) {
             match present.0.get(&name) {
                 None => drop(self.tokens.0.insert(name, token)),

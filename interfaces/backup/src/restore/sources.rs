@@ -23,6 +23,7 @@ pub(super) struct Source {
     pub(super) saved: Saved,
     pub(super) skipped_by: Option<Stamp>,
     pub(super) precedes_hold: bool,
+    pub(super) cors: Option<serde_bytes::ByteBuf>,
 }
 
 /// The keyspaces that a restore was asked for.
@@ -42,6 +43,7 @@ impl Source {
             saved: saved.clone(),
             skipped_by: None,
             precedes_hold: manifest.precedes_hold,
+            cors: manifest.cors.get(&saved.id).cloned(),
         }
     }
 }

@@ -82,6 +82,7 @@ impl Restore {
         for wave in waves(&open) {
             Box::pin(self.restore_wave(wave, &throttle)).await?;
         }
+        Box::pin(self.restore_service()).await?;
         self.restore_tokens().await?;
         journal::remove(client, self.attempt.id).await?;
         Ok(self.progress.counts())

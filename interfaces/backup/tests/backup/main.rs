@@ -15,6 +15,7 @@ mod pruning;
 mod restoring;
 mod restraint;
 mod rollbacks;
+mod service;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use dunlin_client::Key;
 use dunlin_protocol::Version;
+use dunlin_protocol::system::CORS;
 use serde::{Deserialize, Serialize};
 
 use super::Bucket;
@@ -44,14 +44,10 @@ fn matches(patterns: &[String], text: &str) -> bool {
     })
 }
 
-fn key() -> Vec<u8> {
-    [Key::INTERNAL, b"cors"].concat()
-}
-
 impl Bucket {
     pub async fn cors(&self) -> Result<Vec<CorsRule>> {
         let level = self.levels.read(&self.client);
-        let Some(found) = self.client.get(key()).consistency(level).await? else {
+        let Some(found) = self.client.get(CORS).consistency(level).await? else {
             return Ok(Vec::new());
         };
         rmp_serde::from_slice(&found.value).map_err(|error| {
@@ -66,10 +62,10 @@ impl Bucket {
             return Err(Error::unsupported("CORS before `dunlin upgrade finish`"));
         }
         let write = if rules.is_empty() {
-            self.client.delete(key())
+            self.client.delete(CORS)
         } else {
             let value = rmp_serde::to_vec(rules).expect("writing to memory cannot fail");
-            self.client.put(key(), value).ttl(Duration::ZERO)
+            self.client.put(CORS, value).ttl(Duration::ZERO)
         };
         settle(write.consistency(self.internal_level())).await?;
         tokio::time::sleep(CorsRule::CACHED_FOR).await;
