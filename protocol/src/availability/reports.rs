@@ -49,6 +49,8 @@ impl Report {
     pub const DISK_HANGS: &str = "its disk has completed no write";
     /// How a node's reason begins if its disk is full, even if it is drained.
     pub const DISK_FULL: &str = "its disk is full";
+    /// How a ready node's reason begins if its disk would be full under load.
+    pub const NO_SPACE: &str = "its disk has no free space";
     /// How a ready node's reason begins if it or its clients are shedding load.
     pub const OVERLOADED: &str = "it is overloaded";
 

@@ -5,6 +5,7 @@ use std::time::Duration;
 use dunlin_client::{Client, ClusterStatus, Health, NodeId};
 use dunlin_membership::Losses;
 use dunlin_protocol::Topology;
+use dunlin_protocol::availability::Report;
 use tokio::time::{Instant, sleep};
 
 use super::members::POLL_INTERVAL;
@@ -33,7 +34,11 @@ pub async fn drain(client: &Client, node: NodeId, timeout: Duration) -> Result<(
 pub fn check(topology: &Topology, statuses: &Statuses, node: NodeId) -> Result<(), AdminError> {
     let is_there = |node: NodeId| {
         let own = statuses.answers.get(&node).and_then(|it| it.as_ref().ok());
-        let stays = |it: &ClusterStatus| it.health != Health::Drained && report(it).is_healthy();
+        let stays = |it: &ClusterStatus| {
+            it.health != Health::Drained
+                && report(it).is_healthy()
+                && !it.reason.starts_with(Report::NO_SPACE)
+        };
         statuses.is_alive(node) && own.is_some_and(stays)
     };
     let losses = Losses::with_only(topology, |other| other != node && is_there(other));

@@ -32,8 +32,26 @@ pub struct Statuses {
 
 impl Statuses {
     /// Asks all members that `seen` names at once. Each has a second and four round trips to
-    /// answer, or `timeout` if that is shorter.
+    /// answer, or `timeout` if that is shorter. A node that cannot store newer topologies may lack
+    /// members, so another one's view replaces its own.
     pub async fn ask(
+        client: &Client,
+        seen: ClusterStatus,
+        timeout: Duration,
+    ) -> Result<Self, AdminError> {
+        let first = Self::ask_listed(client, seen, timeout).await?;
+        let newest = first.answering().max_by_key(|it| it.epoch);
+        match newest.filter(|it| it.epoch > first.seen.epoch && report(&first.seen).is_stuck()) {
+            Some(newest) => {
+                // Without it, new members count as silent.
+                _ = boxed(client.refresh_topology_from(newest.node)).await;
+                Self::ask_listed(client, newest.clone(), timeout).await
+            }
+            None => Ok(first),
+        }
+    }
+
+    async fn ask_listed(
         client: &Client,
         seen: ClusterStatus,
         timeout: Duration,

@@ -76,6 +76,9 @@ fn init_resumes_and_a_second_region_gets_no_data_unasked() {
     with("app", "put a 2").expect(7);
     with("app", "context create more").expect(7);
 
+    let again = format!("init --out again --address {second}:{port} --invite {first}:{port}");
+    assert!(home.dunlin(&again).expect(1).err.contains("node replace"));
+
     let invite = format!("node invite {third} --region us --witness {witness} --yes --json");
     with("n/context", &format!("{invite} --witness-region main")).expect(2);
     for (option, pinned) in [(" --spread", "[]"), ("", r#"["plain"]"#), ("", "[]")] {

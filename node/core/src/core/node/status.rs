@@ -291,9 +291,12 @@ impl Node {
                 .disk_space
                 .is_some_and(|it| it.free_bytes < LEAST_FREE_BYTES) =>
             {
-                let reason =
-                    "its disk has no free space, so it stores only small values, and not for long";
-                (Health::Ready, reason.to_owned())
+                let effect = "so it stores only small values, and not for long";
+                (Health::Ready, format!("{}, {effect}", Report::NO_SPACE))
+            }
+            None if self.healing.was_full => {
+                let effect = "to spare, and will be full again under load";
+                (Health::Ready, format!("{} {effect}", Report::NO_SPACE))
             }
             Some(slewing @ Deviation::Slewing { .. }) => (Health::Ready, explain(slewing)),
             Some(deviation) => (Health::Lagging, explain(deviation)),

@@ -20,6 +20,8 @@ use crate::core::replica::{Rechecked, Replica, Work};
 const DISCARD_INTERVAL: Duration = Duration::from_secs(30);
 /// The free disk space below which discards do not wait.
 const AMPLE_BYTES: u64 = 4 << 30;
+/// An idle engine frees up to this much, which it needs again under load.
+const BUSY_BYTES: u64 = 40 << 20;
 
 /// The damaged partitions of this node, and the data that its engine is giving up. It sends no
 /// request itself: the topology's job passes its reports on.
@@ -37,6 +39,8 @@ pub(crate) struct Healing {
     rechecks: Rechecks,
     pub(crate) salvage: Salvage,
     pub(crate) fallbacks: Fallbacks,
+    /// Whether the disk was full, and has gained too little space since.
+    pub(crate) was_full: bool,
     pub(crate) source_checks: SourceChecks,
 }
 
@@ -56,6 +60,7 @@ impl Healing {
             rechecks: Rechecks::default(),
             salvage: Salvage::default(),
             fallbacks: Fallbacks::default(),
+            was_full: false,
             source_checks: SourceChecks::default(),
             given_up: BTreeSet::new(),
         }
@@ -138,6 +143,8 @@ impl Healing {
         self.forget_given_up(gossip, replica);
         let stale = gossip.holdings().stale().iter().copied();
         let is_full = replica.engine().is_disk_full();
+        let is_tight = free_bytes.is_some_and(|it| it < BUSY_BYTES);
+        self.was_full = is_full || self.was_full && is_tight;
         let is_kept = |pair| self.fallbacks.keeps(pair, self.me, &topology, is_full);
         let (mut kept, mut pairs): (Vec<_>, Vec<_>) = stale
             .filter(|it| !self.given_up.contains(it))

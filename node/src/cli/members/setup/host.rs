@@ -5,9 +5,10 @@
 
 use std::fs::{self, File};
 use std::io::ErrorKind;
-use std::net::UdpSocket;
+use std::net::{Ipv4Addr, Ipv6Addr, ToSocketAddrs, UdpSocket};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
+use std::time::Duration;
 
 use dunlin_durable::{Kind, create_folders};
 use dunlin_node::config::{ConfigFile, host_of, listen_address};
@@ -271,6 +272,45 @@ pub(super) fn check_own(address: &str) -> Result<(), Failure> {
             host_of(address)
         ))
     })
+}
+
+/// Refuses to invite a host that runs a node, as when a reinstalled host repeats its `init`.
+pub(super) fn check_vacant<'a>(addresses: impl Iterator<Item = &'a str>) -> Result<(), Failure> {
+    let taken: Vec<&str> = std::thread::scope(|scope| {
+        let probe = |address| scope.spawn(move || speaks_quic(address).map(|()| address));
+        let probes = Vec::from_iter(addresses.map(probe));
+        probes
+            .into_iter()
+            .filter_map(|it| it.join().ok()?)
+            .collect()
+    });
+    if taken.is_empty() {
+        return Ok(());
+    }
+    let message = format!("a node runs at {} already", taken.join(", "));
+    Err(Failure::local(message).advice(
+        "Nothing was changed, because this would start a second cluster. To bring this host back into theirs, run `dunlin node replace` there. For a new cluster, stop those nodes first",
+    ))
+}
+
+/// A QUIC server answers a packet of a reserved version, without any certificate (RFC 9000, 6).
+fn speaks_quic(address: &str) -> Option<()> {
+    let to = address.to_socket_addrs().ok()?.next()?;
+    let socket = match to.is_ipv4() {
+        true => UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)),
+        false => UdpSocket::bind((Ipv6Addr::UNSPECIFIED, 0)),
+    };
+    let socket = socket.ok()?;
+    socket.connect(to).ok()?;
+    socket
+        .set_read_timeout(Some(Duration::from_millis(500)))
+        .ok()?;
+    let (mut packet, mut reply) = ([0; 1_200], [0; 1_200]);
+    // A long header, the version, and the length of the destination's id.
+    packet[..6].copy_from_slice(&[0xc0, 0x1a, 0x2a, 0x3a, 0x4a, 8]);
+    let mut ask = || socket.send(&packet).and_then(|_| socket.recv(&mut reply));
+    let len = ask().or_else(|_| ask()).ok()?;
+    (len > 5 && reply[1..5] == [0; 4]).then_some(())
 }
 
 /// Removes a file if it exists.

@@ -278,6 +278,7 @@ impl Founder {
             return Ok(());
         }
         host.check_unused(&certificates(&configs, &authority))?;
+        host::check_vacant(others.iter().map(|it| &*it.address))?;
         host.write_receipt(&self.receipt())?;
         host.create_config(PENDING, &text)?;
 
