@@ -121,10 +121,11 @@ impl Write {
         if !is_whole && self.draft.client.fixed().is_none() {
             Box::pin(core.refresh_nearby(timeout / 4)).await;
         }
-        let keyspace = match self.draft.client.bind(timeout).await {
-            Ok(binding) if is_whole => binding.keyspace,
-            Ok(binding) => binding.fix(),
-            Err(error) => return Err(self.unresolved(error, key)),
+        let (keyspace, is_dry) = match self.draft.client.bind(timeout).await {
+            Ok(binding) if is_whole => (binding.keyspace, false),
+            Ok(binding) => (binding.fix(), false),
+            // The write itself asks there, and needs only the manifest for that.
+            Err(error) => (self.former_keyspace(&error).ok_or(error)?, true),
         };
         if len.expected.is_none_or(is_large) {
             self.look_first().await?;
@@ -181,18 +182,20 @@ impl Write {
             partition,
             id: id_for(&key, id),
             is_resumed,
-            is_dry: false,
+            is_dry,
             is_background: self.draft.client.is_background,
             max_len: match limit(&topology) {
-                0 => u64::MAX,
-                limit => limit,
+                limit @ 1.. if !is_dry => limit,
+                _ => u64::MAX,
             },
             consistency,
             weak: weak.map(|it| (it, Arc::default())),
             timeout: self.draft.timeout,
         };
         let sent = async {
-            if let Some((keyspace, len)) = topology.keyspace(keyspace).zip(large) {
+            if let Some((keyspace, len)) =
+                topology.keyspace(keyspace).zip(large).filter(|_| !is_dry)
+            {
                 let bytes = len.saturating_add(key.as_bytes().len() as u64);
                 Box::pin(self.draft.client.check_quota(keyspace, bytes)).await?;
             }
@@ -296,22 +299,18 @@ impl Write {
         matches!(content, Some(Content::Chunked(it, _)) if it.upload() == upload).then_some(true)
     }
 
-    /// Returns the error of an upload whose name has no keyspace. An earlier call with its id may
-    /// have been applied before a rename.
-    fn unresolved(&self, error: Error, key: Key) -> Error {
+    /// Returns where an earlier call with the id may have been applied, before a rename left the
+    /// name without a keyspace.
+    fn former_keyspace(&self, error: &Error) -> Option<KeyspaceId> {
         if self.op_id.is_zero() || error.is_keyspace_changed() {
-            return error;
+            return None;
         }
         let names = self.draft.client.core.names();
-        let former = names
-            .former_holders(self.draft.client.keyspace())
-            .find(|it| {
-                it.may_cover(self.op_id.wall()) && names.topology.keyspace(it.keyspace).is_some()
-            });
-        match former {
-            Some(former) => self.in_doubt(&error, former.keyspace, key),
-            None => error,
-        }
+        let mut former = names.former_holders(self.draft.client.keyspace());
+        let former = former.find(|it| {
+            it.may_cover(self.op_id.wall()) && names.topology.keyspace(it.keyspace).is_some()
+        });
+        former.map(|it| it.keyspace)
     }
 
     /// Returns the error of a failed upload whose id may have been used before.

@@ -270,6 +270,25 @@ fn a_large_conditional_put_is_recognized_after_an_overwrite_and_a_lower_limit() 
 }
 
 #[tokio::test]
+async fn a_large_put_is_recognized_after_a_rename() {
+    let setup = Setup::new();
+    let client = setup.cluster.client().await.expect("it answers");
+    let (mut http, value) = (setup.connect(), vec![7; LARGE]);
+    client.create_keyspace("old", &[]).await.expect("it is new");
+    let path = |key| format!("/v1/kv/old/{key}?write_id={}", id_in(&mut http, "old", key));
+    let [applied, unsent] = [0, 1].map(path);
+    let first = http.send("PUT", &applied, &[], &value).expect(204);
+    client
+        .rename_keyspace("old", "new")
+        .await
+        .expect("it exists");
+    let again = http.send("PUT", &applied, &[], &value).expect(204);
+    assert_eq!(again.etag(), first.etag());
+    assert!(http.send("PUT", &unsent, &[], &value).status >= 400);
+    http.send("GET", "/v1/kv/new/1", &[], b"").expect(404);
+}
+
+#[tokio::test]
 async fn a_retry_succeeds_after_its_name_has_passed_to_a_keyspace_with_another_ttl() {
     let setup = Setup::new();
     let client = setup.cluster.client().await.expect("it answers");
