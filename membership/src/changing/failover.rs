@@ -56,6 +56,11 @@ fn fail_over(
         }
         let assignment = &mut next.assignments[usize::from(place)];
         let rule = &mut assignment.replication;
+        if let Some(other) =
+            (rule.failover.as_ref()).filter(|it| it.region != region && it.awaits_export())
+        {
+            return Err(ChangeError::Suspended(other.region.clone()));
+        }
         let earlier = rule.failover.as_ref().filter(|it| it.region == region);
         failover.was_home = earlier.is_some_and(|it| it.was_home);
         if matches!(&rule.serial, Serial::Home(home) if home == region) {

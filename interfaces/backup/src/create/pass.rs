@@ -184,7 +184,7 @@ impl Pass {
         let saved = written.so_far().await?;
         if was_whole && !written.resets.is_empty() {
             self.progress.note(format!(
-                "{} of the partitions of `{1}` had to be read in full, because replicas were full, lost or rolled back, or could not list all deletions since the last run. If runs are more than 3 hours apart, keep deletions longer than that: `dunlin keyspace alter {1} --keep-deleted 2d`",
+                "{} of the partitions of `{1}` had to be read in full, because replicas were full, being copied, lost or rolled back, or could not list all deletions since the last run. If runs are more than 3 hours apart, keep deletions longer than that: `dunlin keyspace alter {1} --keep-deleted 2d`",
                 written.resets.len(),
                 saved.name
             ));

@@ -40,6 +40,7 @@ impl Backup {
     pub(super) async fn read_cors(&mut self, survey: &Survey) {
         let mut due = survey.keyspaces.clone();
         self.cors.retain(|id, _| due.iter().any(|it| it.id == *id));
+        due.retain(|it| !self.client.is_merging(it.id));
         due.retain(|it| {
             let is_recent = self
                 .cors

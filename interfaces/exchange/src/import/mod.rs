@@ -40,6 +40,8 @@ const BUDGET_BYTES: usize = 16 << 20;
 pub struct ImportOptions {
     /// The consistency of each write. The default is that of the keyspace.
     pub level: Option<Consistency>,
+    /// Whether rows are stored without their conditions.
+    pub ignores_conditions: bool,
 }
 
 /// What an import has done.
@@ -128,7 +130,13 @@ pub async fn import(
     reader: impl Iterator<Item = Result<Item, ReadError>> + Send + 'static,
     tell: impl FnMut(Event),
 ) -> Result<Imported, ImportError> {
-    let mut items = read_ahead(reader)?;
+    let ignores_conditions = options.ignores_conditions;
+    let mut items = read_ahead(reader.map(move |mut item| {
+        if let (Ok(Item::Row(_, row)), true) = (&mut item, ignores_conditions) {
+            row.conditions.clear();
+        }
+        item
+    }))?;
     let mut import = Import {
         store: Store::new(client, options.level),
         writes: JoinSet::new(),

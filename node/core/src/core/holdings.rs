@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use dunlin_membership::{TopologyError, decode_extended, encode_extended};
-use dunlin_protocol::{Assignment, Canary};
+use dunlin_protocol::{Assignment, Canary, Failover};
 use dunlin_protocol::{
     Epoch, Extended, Extension, KeyspaceId, NodeId, PartitionId, Replicas, Topology, Version,
 };
@@ -120,6 +120,10 @@ pub struct Holdings {
     /// names are not used again before it has given that up.
     #[serde(default)]
     stale: Vec<(PartitionId, KeyspaceId)>,
+    /// For each share whose region is failed over, its generations right after that. What it has
+    /// abandoned precedes them, even if it forgets later replicas too.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    failed_over: BTreeMap<u16, Vec<u8>>,
 }
 
 impl Holdings {
@@ -158,7 +162,17 @@ impl Holdings {
                         .contains(&(partition, KeyspaceId::SYSTEM.in_generation(generation)))
                 })
             });
-            held.collect::<Vec<_>>()
+            let held = held.collect::<Vec<_>>();
+            let is_own = |it: &&Failover| topology.is_in(me, &it.region);
+            let failover = assignment.replication.failover.as_ref().filter(is_own);
+            let earlier = last.and_then(|it| it.replication(model)?.failover.as_ref());
+            let generations = failover.map(|failover| {
+                let is_again = !failover.is_restoring && earlier.is_some_and(|it| it.is_restoring);
+                let known = before.and_then(|it| self.failed_over.get(&it));
+                let known = known.filter(|_| !is_again).cloned();
+                known.unwrap_or_else(|| held.iter().map(|it| it.generation).collect())
+            });
+            (held, generations)
         };
         let (mut shares, mut keyspaces) = (Vec::new(), Vec::new());
         // A keyspace keeps its share when it gets another assignment: the data stay where they are.
@@ -189,9 +203,14 @@ impl Holdings {
                 let stored = KeyspaceId::TOPOLOGY.in_generation(generation);
                 !self.stale.contains(&(topology.own_partition(), stored))
             });
+        let (shares, failed_over): (_, Vec<_>) = shares.into_iter().map(|it| it.1).unzip();
+        let failed_over = (0..)
+            .zip(failed_over)
+            .filter_map(|(at, it)| Some((at, it?)));
         let mut next = Self {
             keepers,
-            shares: shares.into_iter().map(|it| it.1).collect(),
+            shares,
+            failed_over: failed_over.collect(),
             keyspaces,
             stale: self.stale.clone(),
         };
@@ -272,8 +291,8 @@ impl Holdings {
         })
     }
 
-    /// Returns holdings that lead to the data of a keyspace that the node has forgotten last, as
-    /// far as it is not `discarded`.
+    /// Returns holdings that lead to the data of a keyspace that a failover has abandoned, as far
+    /// as it is not `discarded`.
     pub(crate) fn former(
         &self,
         keyspace: KeyspaceId,
@@ -290,10 +309,13 @@ impl Holdings {
         let mut share = share.cloned().unwrap_or_default();
         // Where nothing is kept, they lead to nothing, and not to the present replica.
         (share.iter_mut()).for_each(|it| it.generation = (it.generation + 1) % GENERATIONS);
-        for (partition, stored) in kept.iter().map(|it| (it.0, self.holding(keyspace, it.0))) {
-            let mut earlier = (1..GENERATIONS)
-                .rev()
-                .map(|n| (stored.generation + n) % GENERATIONS);
+        let failed_over = self
+            .share_of(keyspace)
+            .and_then(|it| self.failed_over.get(&it));
+        for partition in kept.iter().map(|it| it.0) {
+            let after = failed_over.and_then(|it| it.get(usize::from(partition.0)).copied());
+            let after = after.unwrap_or(self.holding(keyspace, partition).generation);
+            let mut earlier = (1..GENERATIONS).rev().map(|n| (after + n) % GENERATIONS);
             let last = earlier.find(|it| kept.contains(&(partition, keyspace.in_generation(*it))));
             if let Some((holding, last)) = share.get_mut(usize::from(partition.0)).zip(last) {
                 holding.generation = last;

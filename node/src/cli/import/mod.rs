@@ -94,6 +94,9 @@ pub(crate) struct RawImport {
     /// each-quorum, session or bounded=TIME [default: the keyspace's]
     #[arg(long, value_name = "LEVEL")]
     level: Option<String>,
+    /// Store rows even if their `if_version` or `if_absent` does not hold. Their keys stay plain
+    #[arg(long)]
+    ignore_conditions: bool,
     /// jsonl, csv, tsv, or scan for the piped output of `dunlin scan`
     #[arg(long, value_name = "FORMAT", help_heading = "Input format")]
     format: Option<String>,
@@ -202,6 +205,7 @@ impl TryFrom<RawImport> for Import {
         }
         let mut storing = ImportOptions::default();
         storing.level = level(raw.level)?;
+        storing.ignores_conditions = raw.ignore_conditions;
         Ok(Self {
             file: raw.file,
             is_dry_run: raw.dry_run,

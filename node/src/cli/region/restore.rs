@@ -93,7 +93,7 @@ pub(super) async fn run(
         }
         if !files.is_empty() {
             say(
-                "note: puts.jsonl and deletes.jsonl leave out, and name, each key that is written from now on. The review files overwrite it",
+                "note: puts.jsonl and deletes.jsonl have conditions, so they spare keys that change or expire from now on, but make their keys serial. The review files, and `import --ignore-conditions`, overwrite",
             );
             say(
                 "note: the files do not keep a transaction together: if a keyspace has transactions, review all its files before you apply any",

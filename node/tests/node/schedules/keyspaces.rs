@@ -506,6 +506,8 @@ fn equal_assignments_merge_and_keep_their_keys() {
     assert!(count(&net) > 1);
     net.pass_seconds(45);
     assert_eq!(count(&net), 1);
+    let extension = net.nodes[0].placement().extension().expect("it is whole");
+    assert!(extension.losses.is_empty(), "watches would reset");
     net.restart(1);
     net.pass_seconds(5);
     for (keyspace, key) in both

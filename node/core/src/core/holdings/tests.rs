@@ -165,3 +165,23 @@ fn first_topology_of_a_new_member_opens_again_although_it_names_regions() {
         standing
     );
 }
+
+#[test]
+fn a_later_replica_does_not_hide_what_a_failover_has_abandoned() {
+    let (me, mut topology) = (NodeId(1), founded());
+    let mut holdings = Holdings::default().under(me, &topology);
+    let abandoned = holdings.stored(PLACE.0, PLACE.1);
+    let mut failover = dunlin_protocol::Failover::default();
+    failover.region.clone_from(&topology.members[0].region);
+    for is_restoring in [false, true, true] {
+        let last = topology.clone();
+        failover.is_restoring = is_restoring;
+        topology.assignments[0].replication.failover = Some(failover.clone());
+        forget(me, &mut topology);
+        holdings = holdings.moved(me, Some(&last), &topology);
+        assert_eq!(
+            holdings.former(PLACE.0, &[]).stored(PLACE.0, PLACE.1),
+            abandoned
+        );
+    }
+}

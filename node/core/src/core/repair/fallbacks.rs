@@ -53,8 +53,13 @@ impl Fallbacks {
             partition,
         } = unit_of(pair);
         let replicas = topology.replicas(keyspace, partition);
-        let is_copying =
-            keyspace != KeyspaceId::TOPOLOGY && replicas.is_some_and(|it| it.is_copying(me));
+        // Another node of a region that is being restored may have taken this one's place.
+        let failover = topology
+            .replication(keyspace)
+            .and_then(|it| it.failover.as_ref());
+        let is_restored = failover.is_some_and(|it| topology.is_in(me, &it.region));
+        let is_copying = keyspace != KeyspaceId::TOPOLOGY
+            && replicas.is_some_and(|it| it.is_copying(me) || is_restored && it.new.is_some());
         let is_abandoned = topology
             .unexported_of(keyspace)
             .is_some_and(|it| topology.is_in(me, &it.region));

@@ -25,10 +25,10 @@ pub(super) fn note_losses(
         let before = &present.assignments[usize::from(before)].partitions;
         let after = &topology.assignments[usize::from(after)].partitions;
         for (before, after) in before.iter().zip(after) {
+            // Only a merge lowers `since`, and a new replica has a higher one.
             let is_kept = |holder: &Holder| {
-                after
-                    .voters()
-                    .any(|it| (it.node, it.since) == (holder.node, holder.since))
+                let mut voters = after.voters();
+                voters.any(|it| it.node == holder.node && it.since <= holder.since)
             };
             for holder in before.voters().filter(|it| !is_kept(it)) {
                 let is_moved = before.target().iter().all(is_kept)

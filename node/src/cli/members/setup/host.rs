@@ -296,9 +296,10 @@ pub(super) fn check_vacant<'a>(addresses: impl Iterator<Item = &'a str>) -> Resu
 /// A QUIC server answers a packet of a reserved version, without any certificate (RFC 9000, 6).
 fn speaks_quic(address: &str) -> Option<()> {
     let to = address.to_socket_addrs().ok()?.next()?;
-    let socket = match to.is_ipv4() {
-        true => UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)),
-        false => UdpSocket::bind((Ipv6Addr::UNSPECIFIED, 0)),
+    let socket = if to.is_ipv4() {
+        UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0))
+    } else {
+        UdpSocket::bind((Ipv6Addr::UNSPECIFIED, 0))
     };
     let socket = socket.ok()?;
     socket.connect(to).ok()?;
