@@ -74,8 +74,14 @@ impl Holding {
         is_free: impl Fn(u8) -> bool,
     ) -> Self {
         let since = replicas.since(me);
-        if since.is_some_and(|since| since <= self.since) {
-            return self;
+        if let Some(since) = since.filter(|it| *it <= self.since) {
+            // An imposed topology may list a replica that the node has forgotten. It has to heal.
+            return Self {
+                since,
+                is_empty: self.is_empty && since == self.since,
+                is_damaged: self.is_damaged || since < self.since,
+                ..self
+            };
         }
         match (self.forgotten(is_free), since) {
             (Some(fresh), Some(since)) => Self {

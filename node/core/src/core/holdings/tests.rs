@@ -61,6 +61,8 @@ fn node_that_forgot_a_partition_is_silent_under_a_topology_that_does_not_know_it
             .under(me, &topology)
             .answers(PLACE.0, PLACE.1, Epoch(1))
     );
+    let gone = gone.under(me, &topology);
+    assert!(gone.is_damaged(PLACE.0, PLACE.1));
     let since = forget(me, &mut topology);
     assert!(gone.under(me, &topology).answers(PLACE.0, PLACE.1, since));
 }
