@@ -25,9 +25,13 @@ impl Case<'_> {
         let writes = || self.key.ops.iter().filter(|it| it.written().is_some());
         for earlier in writes() {
             let sightings = self.sightings(earlier);
-            let has_followed = |it: &&OpRecord| {
-                it.is_at_quorum && earlier.acknowledged_at() + tolerance < it.invoked
+            // A rollback between two copies undoes the first, and the second applies it anew.
+            let ended = if self.was_rolled_back(earlier, earlier.returned) {
+                earlier.returned
+            } else {
+                earlier.acknowledged_at()
             };
+            let has_followed = |it: &&OpRecord| it.is_at_quorum && ended + tolerance < it.invoked;
             for later in writes().filter(has_followed) {
                 let is_beaten = earlier.outcome.version > later.outcome.version;
                 let seen = sightings

@@ -123,7 +123,7 @@ impl Case<'_> {
 
     /// Whether all disks went back to before a write's answer by this time. A retry is then judged
     /// anew, against an older value.
-    fn was_rolled_back(self, write: &OpRecord, by: Tick) -> bool {
+    pub(super) fn was_rolled_back(self, write: &OpRecord, by: Tick) -> bool {
         let mut rollbacks = self.key.losses.iter().filter(|it| it.is_rollback());
         rollbacks
             .any(|it| it.fresh < write.returned && (write.invoked..by).contains(&it.time.start))
