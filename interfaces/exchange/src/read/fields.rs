@@ -263,7 +263,8 @@ fn own(fields: &[Field<'_>]) -> Result<Piece, String> {
     if let Some(json) = text(fields, "attributes")? {
         piece.row.attributes = attributes(&json)?;
     }
-    match text(fields, "if_absent")?.as_deref() {
+    let if_absent = text(fields, "if_absent")?.map(|it| it.trim().to_ascii_lowercase());
+    match if_absent.as_deref() {
         Some("true") => piece.row.conditions.push(Condition::Absent),
         Some("false") | None => {}
         Some(other) => {

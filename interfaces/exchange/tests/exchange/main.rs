@@ -2,6 +2,7 @@
 
 mod clocks;
 mod columns;
+mod conditions;
 mod fuzzing;
 mod json;
 mod mistakes;
