@@ -157,6 +157,12 @@ impl Core {
             }
             None => self.lost(gone()),
         })?;
+        // An older node also welcomes the clients of another bootstrap, and would reset them.
+        let any = dunlin_protocol::KeyspaceId::DEFAULT;
+        if !self.trusts(&connection, any) {
+            let confirming = crate::boxed(self.clone().confirm(connection.clone(), any));
+            confirming.await.map_err(|_| self.lost(gone()))?;
+        }
         let request = if connection.version >= Version::WITNESSES {
             ClientRequest::Follow(asked, witness)
         } else {
