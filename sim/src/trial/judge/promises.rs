@@ -77,10 +77,17 @@ impl Case<'_> {
             let explains = |it: &OpRecord| {
                 let id = it.written().unwrap_or(it.op_id);
                 let is_removal = it.mutation() == Some(&Mutation::Delete);
+                // After a timeout, a map's delete does not know the version of its tombstone (M2).
+                let removes = |put: &OpRecord| {
+                    let listed = put.written().unwrap_or(put.op_id).to_bits();
+                    put.invoked < it.returned && listed + (1 << 32) == head.version.to_bits()
+                };
+                let is_above =
+                    is_removal && it.written().is_none() && self.key.ops.iter().any(removes);
                 // A chosen id keeps only its time. A node's own id is unknown after a timeout.
                 it.may_have_written()
                     && it.invoked < *at
-                    && (id.hlc() == head.version.hlc() || id.is_zero())
+                    && (id.hlc() == head.version.hlc() || id.is_zero() || is_above)
                     && (is_removal == head.tombstone || self.expiry(it).earliest <= at.0)
             };
             if !self.key.ops.iter().any(explains) {
