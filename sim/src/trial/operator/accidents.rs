@@ -3,7 +3,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use dunlin_membership::follows_imposition;
 use dunlin_protocol::{KeyspaceId, NodeId, PartitionId, Status, Tick, Topology};
 use tokio::time::timeout;
 
@@ -54,17 +53,18 @@ impl Operator {
             .is_none_or(|it| it.role() != Role::Member)
     }
 
-    /// Whether a replica knows of damage, and a bit has really flipped on its disk, or an imposed
-    /// topology may have undone the move that took the replica away.
+    /// Whether a replica knows of damage, and a bit has really flipped on its disk.
     pub(super) fn is_rotten(
         &self,
         node: NodeId,
         keyspace: KeyspaceId,
         partition: PartitionId,
     ) -> bool {
-        let machine = self.world().machines.get(node.0 as usize - 1).filter(|it| {
-            it.has_flipped() || it.topology().is_some_and(|it| follows_imposition(it.epoch))
-        });
+        let machine = self
+            .world()
+            .machines
+            .get(node.0 as usize - 1)
+            .filter(|it| it.has_flipped());
         machine
             .and_then(|it| it.probe())
             .is_some_and(|it| it.is_damaged(keyspace, partition))
