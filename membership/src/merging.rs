@@ -45,7 +45,7 @@ pub(crate) fn merge(next: &mut Topology, known: Epoch) {
                 holder.since = holder.since.min(merged.since);
             }
         }
-        // It is cleared like that of a drop.
+        // `clear_drops` frees its slot.
         let dropped = merged
             .iter()
             .map(|it| Replicas::dropped(next.epoch, it.nodes()));

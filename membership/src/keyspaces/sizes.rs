@@ -86,7 +86,7 @@ fn nodes_and_regions_leave_a_cluster_with_fifty_rules() {
         });
         len = create(&mut at, format!("rule-{number}"), &rule).expect("it fits");
     }
-    println!("at rest: {len} bytes");
+    println!("before the leave: {len} bytes");
     for id in at.next_keyspace.0..MAX_KEYSPACES as u32 {
         let name = blake3::hash(&id.to_le_bytes()).to_hex();
         at.keyspaces

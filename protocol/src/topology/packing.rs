@@ -35,7 +35,7 @@ struct Label {
 /// The placements of a packed topology.
 #[derive(Debug, Default)]
 pub struct Columns<T = Vec<u8>> {
-    /// The length of Old, and that of New plus one, or 0. For each holder of New, 0 if it is not
+    /// Old's length, then New's length plus one, or 0. For each holder of New, 0 if it is not
     /// the same in Old, or else one more than its distance from the expected place there.
     shapes: T,
     /// The other holders, by an [`Index`] for each partition. The flag marks a follower.
