@@ -167,3 +167,25 @@ tests:
         exp_samples:
           - { labels: '{alertname="DunlinBackupOld", keyspace="a"}', value: 1 }
           - { labels: '{alertname="DunlinBackupOld", keyspace="b"}', value: 1 }
+
+  - name: one schedule is late, a region is back but suspended, and the CA expires in 60 days
+    interval: 1m
+    input_series:
+      - { series: 'dunlin_backup_schedule_age_seconds{job="dunlin", node="1", target="late"}', values: 7000+60x90 }
+      - { series: 'dunlin_backup_schedule_period_seconds{job="dunlin", node="1", target="late"}', values: 3600x90 }
+      - { series: 'dunlin_backup_schedule_problems{job="dunlin", node="1", target="late"}', values: 1x90 }
+      - { series: 'dunlin_backup_schedule_age_seconds{job="dunlin", node="1", target="daily"}', values: 7000+60x90 }
+      - { series: 'dunlin_backup_schedule_period_seconds{job="dunlin", node="1", target="daily"}', values: 86400x90 }
+      - { series: 'dunlin_backup_schedule_problems{job="dunlin", node="1", target="daily"}', values: 0x90 }
+      - { series: 'dunlin_suspended_nodes_up{job="dunlin", node="1"}', values: 0x9 3x80 }
+      - { series: 'dunlin_suspended_nodes_up{job="dunlin-2", node="1"}', values: 0x90 }
+      - { series: 'dunlin_ca_end_timestamp_seconds{job="dunlin", node="1"}', values: 5184000x90 }
+      - { series: 'dunlin_ca_end_timestamp_seconds{job="dunlin-2", node="1"}', values: 51840000x90 }
+    promql_expr_test:
+      - expr: count by (alertname, job, target) (ALERTS{alertstate="firing"})
+        eval_time: 80m
+        exp_samples:
+          - { labels: '{alertname="DunlinScheduledBackupLate", job="dunlin", target="late"}', value: 1 }
+          - { labels: '{alertname="DunlinScheduledBackupAtRisk", job="dunlin", target="late"}', value: 1 }
+          - { labels: '{alertname="DunlinRegionSuspended", job="dunlin"}', value: 1 }
+          - { labels: '{alertname="DunlinCaEnds", job="dunlin"}', value: 1 }

@@ -139,6 +139,32 @@ groups:
           summary: The last backup of {{ $labels.keyspace }} is {{ $value | humanizeDuration }} old.
           description: Check that `dunlin backup create` is still running, and read its output.
 
+      - alert: DunlinScheduledBackupLate
+        expr: |
+          min by (job, target) (dunlin_backup_schedule_age_seconds)
+            > 2 * max by (job, target) (dunlin_backup_schedule_period_seconds) + 300
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: The last complete backup to {{ $labels.target }} is {{ $value | humanizeDuration }} old.
+          description: Run `dunlin backup schedule`. It shows whether a run is in progress, and why the last one failed.
+
+      - alert: DunlinScheduledBackupAtRisk
+        expr: min by (job, target) (dunlin_backup_schedule_problems) > 0
+        for: 30m
+        labels: { severity: warning }
+        annotations:
+          summary: The backups to {{ $labels.target }} fail, or some nodes cannot make them.
+          description: Run `dunlin backup schedule`. It names the nodes and the errors.
+
+      - alert: DunlinRegionSuspended
+        expr: max by (job) (dunlin_suspended_nodes_up) > 0
+        for: 15m
+        labels: { severity: warning }
+        annotations:
+          summary: A region is back after a failover, but is still suspended.
+          description: Run `dunlin region restore`. Until then its lost writes wait, replicas are missing, and no other region can fail over.
+
       - alert: DunlinDiskFillsUp
         expr: dunlin_disk_free_bytes / dunlin_disk_size_bytes < 0.1
         for: 10m
@@ -181,3 +207,11 @@ groups:
         annotations:
           summary: The certificate of node {{ $labels.node }} on {{ $labels.instance }} expires in {{ $value | humanizeDuration }}.
           description: Run `dunlin certificate node`, and replace the files. A restart is not needed.
+
+      - alert: DunlinCaEnds
+        expr: min by (job) (dunlin_ca_end_timestamp_seconds) - time() < 90 * 86400
+        for: 1h
+        labels: { severity: warning }
+        annotations:
+          summary: The cluster's CA expires in {{ $value | humanizeDuration }}.
+          description: No certificate outlives it. Replace it as docs/security.md describes.

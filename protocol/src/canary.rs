@@ -99,6 +99,10 @@ pub enum Canary {
     IdsLeadTheClock,
     /// A proposer applies a late copy of a write that a minority has acknowledged.
     LateCopyIsApplied,
+    /// Placements may fill the topology, which is never packed, so that no move fits.
+    TopologyHasNoRoom,
+    /// A region that is being restored discards its old copy, although its sources are lost.
+    RestoreForgetsOldCopy,
 }
 
 thread_local! {
@@ -149,6 +153,8 @@ impl Canary {
         Self::SupersededIsHidden,
         Self::IdsLeadTheClock,
         Self::LateCopyIsApplied,
+        Self::TopologyHasNoRoom,
+        Self::RestoreForgetsOldCopy,
     ];
 
     /// Whether this build has the bugs.

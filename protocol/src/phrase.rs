@@ -16,6 +16,10 @@ pub const REMOVED: &str = "was removed from the cluster";
 /// Begins the message of a plain write that has met a higher stamp, and may have lost to an earlier
 /// write. Nodes send it to clients of other builds, so it never changes.
 pub const SUPERSEDED: &str = "superseded";
+/// The refusal of a transaction during a held backup. Its status has advice that does not fit.
+pub const HELD: &str = "a backup holds transactions back, for at most 30 seconds";
+/// Follows the name of a keyspace in a refusal that has its own advice.
+pub const IS_MERGING: &str = "is a merging keyspace, and";
 
 // The simulator's operator reads these, as a person would.
 

@@ -89,6 +89,8 @@ impl Version {
     pub const PLAIN_WRITES: Self = Self(5);
     /// The version that brought [packed](crate::packing) topologies, and merges of assignments.
     pub const PACKING: Self = Self(5);
+    /// The version that added scheduled backups and revoked certificates.
+    pub const UPKEEP: Self = Self(5);
 
     /// Returns the newest version that both sides support, or `None` if there is none. Each pair
     /// has the oldest and the newest version of one side.

@@ -21,6 +21,8 @@ pub struct Fields {
     pub issuer: Vec<u8>,
     /// The common name of its owner.
     pub name: String,
+    /// Its entry in `tls.revoked`: `serial:`, and its serial number in hexadecimal.
+    pub serial: String,
     /// Start of the validity period.
     pub begin: OffsetDateTime,
     /// End of the validity period.
@@ -42,6 +44,19 @@ impl Fields {
         read.ok()
     }
 
+    /// Returns whether it belongs to a node.
+    pub fn is_node(&self) -> bool {
+        self.hosts.iter().flatten().any(|it| it == "node.dunlin")
+    }
+
+    /// Returns whether the entries of `tls.revoked` name it. A node is removed instead.
+    pub fn is_revoked(&self, entries: &[String]) -> bool {
+        entries
+            .iter()
+            .any(|it| *it == self.name || *it == self.serial)
+            && !self.is_node()
+    }
+
     /// Returns whether two thirds of the certificate's time are over.
     pub fn is_old(&self, now: Millis) -> bool {
         let seconds = i64::try_from(now.0 / 1_000).unwrap_or(i64::MAX);
@@ -54,9 +69,9 @@ impl Fields {
 fn read(fields: &mut BERReaderSeq<'_, '_>) -> ASN1Result<Fields> {
     fields
         .read_optional(|version| version.read_tagged(Tag::context(0), |number| number.read_u8()))?;
-    for _ in ["serial number", "signature algorithm"] {
-        fields.next().read_der()?;
-    }
+    let serial = fields.next().read_tagged_der()?;
+    let serial = String::from_iter(serial.value().iter().map(|it| format!("{it:02x}")));
+    let _signature_algorithm = fields.next().read_der()?;
     let issuer = fields.next().read_der()?;
     let (begin, end) = fields
         .next()
@@ -74,6 +89,7 @@ fn read(fields: &mut BERReaderSeq<'_, '_>) -> ASN1Result<Fields> {
     Ok(Fields {
         issuer,
         name,
+        serial: format!("serial:{}", serial.trim_start_matches('0')),
         begin,
         end,
         hosts: hosts.map(|hosts| hosts.concat()),

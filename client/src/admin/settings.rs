@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use dunlin_protocol::message::{ClientRequest, NodeSettings, ReplyBody, SettingChange};
-use dunlin_protocol::{ClusterSettings, NodeId, Status, Version};
+use dunlin_protocol::{ClusterSetting, ClusterSettings, NodeId, Status, Version};
 
 use crate::client::Client;
 use crate::error::Error;
@@ -27,6 +27,10 @@ impl Client {
         let value = change.canonical_value();
         let value = value.map_err(|why| Error::refused(Status::InvalidArgument, why))?;
         self.require(Version::SETTINGS, "a cluster setting").await?;
+        if change.setting == ClusterSetting::TlsRevoked {
+            self.require(Version::UPKEEP, "revoking a certificate")
+                .await?;
+        }
         let request = |epoch| ClientRequest::ChangeSetting(change.clone(), epoch);
         self.request_change(request, timeout).await?;
         self.await_change(Ok(()), |_| {

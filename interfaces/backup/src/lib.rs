@@ -7,6 +7,8 @@
 //!
 //! A run that cannot read a keyspace skips it, and is stored as a **partial run** of the others.
 //!
+//! A [`Scheduler`] makes and prunes runs on the nodes themselves.
+//!
 //! [`encrypt`] and [`unlock`] return a store with which all of these work on an encrypted target.
 //!
 //! The crate prints nothing, and starts no thread. It takes its times from tokio and from the
@@ -28,6 +30,7 @@ mod progress;
 mod prune;
 mod restore;
 mod run;
+mod schedule;
 mod store;
 #[cfg(feature = "targets")]
 mod target;
@@ -44,6 +47,7 @@ pub use progress::{Counts, Progress};
 pub use prune::{Pruned, Retention, prune};
 pub use restore::{Planned, Restore, RestoreOptions, Start};
 pub use run::{Run, Skipped};
+pub use schedule::{Scheduler, edit_schedules, mark_target, schedules};
 pub use store::Store;
 #[cfg(feature = "targets")]
 pub use target::Target;

@@ -1,6 +1,7 @@
 //! [`verify`]: reads all that runs name, and checks it.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::SystemTime;
 
 use dunlin_protocol::Stamp;
 use futures_util::future::{BoxFuture, try_join_all};
@@ -8,7 +9,7 @@ use futures_util::{StreamExt, stream};
 
 use crate::catalog::{Catalog, manifests};
 use crate::error::{Damage, Error};
-use crate::format::{Block, ChunkName, Extent, Index, Name, Records};
+use crate::format::{Block, ChunkName, Extent, Index, Layer, Name, Records, SegmentName};
 use crate::keys::recipients;
 use crate::progress::Progress;
 use crate::store::{READS, Store};
@@ -39,6 +40,37 @@ struct Checker<'a> {
     /// The damage in each layer, by its head.
     layers: BTreeMap<Extent, Vec<Damage>>,
     chunks: BTreeMap<ChunkName, Option<Box<Damage>>>,
+    unchanged: Unchanged,
+}
+
+/// The files that need not be read, because they were intact and nobody has written them since.
+#[derive(Default)]
+pub(crate) struct Unchanged {
+    /// Each with its length.
+    segments: BTreeMap<SegmentName, u64>,
+    chunks: BTreeSet<ChunkName>,
+}
+
+impl Unchanged {
+    /// Lists the files that were last written before a time of the store's clock.
+    pub(crate) async fn since(store: &Store, time: SystemTime) -> Result<Self, Error> {
+        let segments = store.list::<SegmentName>().await?.into_iter();
+        let chunks = store.list::<ChunkName>().await?.into_iter();
+        Ok(Self {
+            segments: segments
+                .filter(|it| it.written < time)
+                .map(|it| (it.name, it.len))
+                .collect(),
+            chunks: chunks
+                .filter(|it| it.written < time)
+                .map(|it| it.name)
+                .collect(),
+        })
+    }
+
+    fn has(&self, extent: &Extent) -> bool {
+        self.segments.get(&extent.segment) == Some(&extent.range().end)
+    }
 }
 
 /// Reads and decodes every byte that the `most` newest runs need, and all key files.
@@ -65,9 +97,13 @@ pub async fn verify(store: &Store, most: usize, progress: &Progress) -> Result<V
                     ));
                 }
                 let layers = manifest.keyspaces.iter().flat_map(|saved| &saved.layers);
-                let heads = Vec::from_iter(layers.map(|layer| layer.head));
-                checker.check(heads.clone()).await?;
-                found.extend(heads.iter().flat_map(|it| checker.layers[it].clone()));
+                let layers = Vec::from_iter(layers.cloned());
+                checker.check(layers.clone()).await?;
+                found.extend(
+                    layers
+                        .iter()
+                        .flat_map(|it| checker.layers[&it.head].clone()),
+                );
             }
             Err(damage) => found.push(damage),
         }
@@ -90,15 +126,17 @@ pub async fn verify(store: &Store, most: usize, progress: &Progress) -> Result<V
     Ok(verified)
 }
 
-/// Reads every byte of these layers. Returns the first damage of each one that has any.
+/// Reads the other files of these layers. Returns the first damage of each layer that has any.
 pub(crate) fn damaged_layers<'a>(
     store: &'a Store,
-    heads: Vec<Extent>,
+    layers: Vec<Layer>,
+    unchanged: Unchanged,
     progress: &'a Progress,
 ) -> BoxFuture<'a, Result<BTreeMap<Extent, Damage>, Error>> {
     Box::pin(async move {
         let mut checker = Checker::new(store, progress);
-        checker.check(heads).await?;
+        checker.unchanged = unchanged;
+        checker.check(layers).await?;
         let first = |(head, found): (_, Vec<_>)| Some((head, found.into_iter().next()?));
         Ok(checker.layers.into_iter().filter_map(first).collect())
     })
@@ -119,31 +157,40 @@ impl<'a> Checker<'a> {
             progress,
             layers: BTreeMap::new(),
             chunks: BTreeMap::new(),
+            unchanged: Unchanged::default(),
         }
     }
 
     /// Checks the layers that are not known yet.
-    async fn check(&mut self, mut heads: Vec<Extent>) -> Result<(), Error> {
-        heads.retain(|it| !self.layers.contains_key(it));
-        for heads in heads.chunks(LAYERS) {
-            let reads = Vec::from_iter(heads.iter().map(|it| self.layer(*it)));
-            let layers = try_join_all(reads).await?;
-            for (head, (mut found, chunks)) in heads.iter().zip(layers) {
-                self.chunks(&Vec::from_iter(chunks), &mut found).await?;
-                self.layers.insert(*head, found);
+    async fn check(&mut self, mut layers: Vec<Layer>) -> Result<(), Error> {
+        layers.retain(|it| !self.layers.contains_key(&it.head));
+        for layers in layers.chunks(LAYERS) {
+            let reads = Vec::from_iter(layers.iter().map(|it| self.layer(it)));
+            let read = try_join_all(reads).await?;
+            for (layer, (mut found, chunks)) in layers.iter().zip(read) {
+                let chunks = Vec::from_iter(&chunks - &self.unchanged.chunks);
+                self.chunks(&chunks, &mut found).await?;
+                self.layers.insert(layer.head, found);
             }
         }
         Ok(())
     }
 
     /// Returns the damage in a layer's segments, and the chunks that they name.
-    async fn layer(&self, head: Extent) -> Result<(Vec<Damage>, BTreeSet<ChunkName>), Error> {
+    async fn layer(&self, layer: &Layer) -> Result<(Vec<Damage>, BTreeSet<ChunkName>), Error> {
+        let head = layer.head;
         let (mut found, mut chunks, mut extents) = (Vec::new(), BTreeSet::new(), vec![head]);
         while let Some(extent) = extents.pop() {
+            let is_unchanged = self.unchanged.has(&extent);
+            if is_unchanged && extent != head && layer.large_bytes == 0 {
+                continue;
+            }
             match sort_out(self.store.index(extent).await)? {
                 Ok(index) => {
                     extents.extend(index.earlier.iter().filter(|_| extent == head));
-                    found.extend(sort_out(self.segment(extent, &index).await)?.err());
+                    if !is_unchanged {
+                        found.extend(sort_out(self.segment(extent, &index).await)?.err());
+                    }
                     chunks.extend(index.chunks);
                 }
                 Err(damage) => found.push(damage),

@@ -18,6 +18,7 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
+use crate::live::Live;
 use crate::metrics::Sources;
 use crate::public_tls::PublicTls;
 use crate::refusal::{Error, authorize, refusal};
@@ -48,6 +49,7 @@ pub struct Cluster {
     read: Read,
     pub(crate) metrics: Sources,
     pub(crate) public_tls: Option<PublicTls>,
+    pub(crate) revoked: Live<Vec<String>>,
     liveness: Liveness,
 }
 
@@ -97,6 +99,7 @@ impl Cluster {
             read: Arc::new(read),
             metrics: Sources::default(),
             public_tls: None,
+            revoked: Live::new(Vec::new()),
             liveness: Liveness(Arc::new(|| Ok(()))),
         }
     }
@@ -120,6 +123,12 @@ impl Cluster {
     #[doc(hidden)]
     pub fn with_public_tls(self, public_tls: Option<PublicTls>) -> Self {
         Self { public_tls, ..self }
+    }
+
+    /// Refuses the client certificates that these entries of `tls.revoked` name.
+    #[doc(hidden)]
+    pub fn with_revoked(self, revoked: Live<Vec<String>>) -> Self {
+        Self { revoked, ..self }
     }
 
     /// Sets whether single requests that arrive together are sent as batches. By default they are.

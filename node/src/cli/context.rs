@@ -37,6 +37,10 @@ pub(crate) fn find(named: Option<&Path>) -> Result<PathBuf, Failure> {
             }
             Err(Failure::from(error).advice("For this host's cluster, run the command with sudo"))
         }
+        Err(error @ ContextError::Unknown) if of_service().with_file_name("node.toml").exists() => {
+            Err(Failure::from(error)
+                .advice("For this host's cluster, `sudo dunlin context recover` makes one"))
+        }
         found => Ok(found?),
     }
 }

@@ -134,9 +134,7 @@ fn send<'a>(common: &'a Common, request: Request, output: &'a mut Output) -> Run
         Request::Node(node) => Box::pin(members::run(common, node, output)),
         Request::Setup(task) => task.run(common, output),
         Request::Region(task) => Box::pin(region::run(common, task, output)),
-        Request::Delegate(delegate) => {
-            Box::pin(async move { certificate::delegate(common, &delegate, output).await })
-        }
+        Request::Certificate(task) => Box::pin(certificate::run_online(common, task, output)),
         Request::Recover(recover) => Box::pin(members::recover(common, recover, output)),
         Request::Upgrade(task) => Box::pin(upgrade::run(common, task, output)),
         Request::Cluster(task) => Box::pin(cluster::settings::run(common, task, output)),

@@ -49,6 +49,7 @@ pub(super) fn start(
     let is_inspected = carries_traces || first.config.tracing.tracer.shows_keys;
     let cluster = cluster.with_auto_batching(!is_inspected).with_doors(doors);
     let cluster = cluster.with_public_tls(shared.public.as_ref().map(|it| it.tls.clone()));
+    let cluster = cluster.with_revoked(shared.revoked.clone());
     listeners
         .iter()
         .map(|(front_end, section)| {

@@ -1,9 +1,10 @@
 //! The server process: its nodes, each on a thread of its own, and what they share.
 //!
-//! Beside each node, it renews the node's certificate and lets invited machines join. For all of
-//! them, it runs the front ends and `/metrics`. It never parses arguments, sets up the log or
-//! handles signals: its caller does.
+//! Beside each node, it renews the node's certificate, lets invited machines join, and starts the
+//! scheduled backups. For all of them, it runs the front ends and `/metrics`. It never parses
+//! arguments, sets up the log or handles signals: its caller does.
 
+mod backups;
 mod cache;
 mod check;
 mod descriptors;
@@ -47,6 +48,7 @@ pub struct Daemon {
     reloader: Reloader,
     dropped_log_lines: Option<fn() -> u64>,
     harness: Option<Arc<dyn Harness>>,
+    backups: Option<backups::Launcher>,
 }
 
 /// Makes the nodes of a [`Daemon`] look at their certificates at once, and restarts failed ones.
@@ -74,6 +76,7 @@ impl Daemon {
             reloader: Reloader(watch::Sender::new(())),
             dropped_log_lines: None,
             harness: None,
+            backups: None,
         }
     }
 
@@ -81,6 +84,14 @@ impl Daemon {
     #[must_use]
     pub fn with_dropped_log_lines(mut self, count: fn() -> u64) -> Self {
         self.dropped_log_lines = Some(count);
+        self
+    }
+
+    /// Lets the nodes run scheduled backups, with `dunlin backup run-scheduled`.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_backups(mut self, command: fn() -> std::process::Command) -> Self {
+        self.backups = Some(command);
         self
     }
 
@@ -105,7 +116,7 @@ impl Daemon {
             return Ok(None);
         };
         let (mut listeners, drain_timeout) = (first.listeners(), first.shutdown);
-        let shared = Arc::new(settings::Shared::new(first)?);
+        let shared = Arc::new(settings::Shared::new(first, self.backups)?);
         let mut reloads = JoinSet::new();
         reloads.spawn(boxed(settings::edits::report(
             self.file.clone(),

@@ -14,7 +14,7 @@ use super::nodes::{Node, Running};
 use super::settings::cluster::Follower;
 use super::settings::{Shared, certificates};
 use super::traces::SpanQueue;
-use super::{DaemonError, Harness, Reloader, cache, joining, marker, renewal};
+use super::{DaemonError, Harness, Reloader, backups, cache, joining, marker, renewal};
 use crate::config::Config;
 use crate::{Environment, Server, follow_certificates};
 
@@ -122,6 +122,12 @@ async fn serve(mut config: Config, orders: Orders) -> Result<(), DaemonError> {
     let _ = opened.send(());
     drop(opened);
     let (requests, probe) = (server.admissions(), server.probe());
+    let saving = backups::run(
+        shared.backups,
+        &config,
+        (cluster, address),
+        (server.probe(), server.meter()),
+    );
     // These are the rights of the node's certificate. The interface checks those of its callers.
     transport.open_door(door, Rights::all());
     let wake = async || {
@@ -148,6 +154,7 @@ async fn serve(mut config: Config, orders: Orders) -> Result<(), DaemonError> {
         never = settings.follow() => match never {},
         never = settings.propose_databases(cluster, address) => match never {},
         never = describing => match never {},
+        never = saving => match never {},
         never = follow_certificates(&config, &transport, expiry, wake) => match never {},
         never = renewal::renew(&config, cluster, address, due) => match never {},
         never = cache::follow_memory(probe, config.storage.cache_bytes) => match never {},

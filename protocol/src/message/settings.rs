@@ -15,7 +15,7 @@ pub struct SettingChange {
     pub setting: ClusterSetting,
     /// Its value. With `None`, the file of each node applies.
     pub value: Option<String>,
-    /// Whether Redis databases may be removed, or get other keyspaces.
+    /// Whether Redis databases or revocations may be removed, and databases get other keyspaces.
     pub is_forced: bool,
 }
 

@@ -28,6 +28,8 @@ pub enum ClusterSetting {
     MaxValueBytes,
     /// The names that the cluster adds to every node certificate that it issues.
     TlsNames,
+    /// The client certificates that nodes refuse: common names, and `serial:` with a serial number.
+    TlsRevoked,
 }
 
 /// Values of settings, in their canonical text. Names are stored as text too, so that a client can
@@ -46,6 +48,7 @@ impl ClusterSetting {
         Self::S3Domain,
         Self::MaxValueBytes,
         Self::TlsNames,
+        Self::TlsRevoked,
     ];
 
     /// Returns the stable name, as in a configuration file.
@@ -58,6 +61,7 @@ impl ClusterSetting {
             Self::S3Domain => "s3.domain",
             Self::MaxValueBytes => "values.max_bytes",
             Self::TlsNames => "tls.names",
+            Self::TlsRevoked => "tls.revoked",
         }
     }
 
@@ -72,7 +76,7 @@ impl ClusterSetting {
             Self::RedisDatabases | Self::RedisConsistency | Self::S3Consistency => "default",
             Self::RedisCrossKey => "atomic",
             Self::MaxValueBytes => "2147483648",
-            Self::S3Domain | Self::TlsNames => "",
+            Self::S3Domain | Self::TlsNames | Self::TlsRevoked => "",
         }
     }
 
@@ -97,6 +101,7 @@ impl ClusterSetting {
                 _ => Err("it must be a size from 1MiB to 4GiB".to_owned()),
             },
             Self::TlsNames => list(text, 32, certificate_name),
+            Self::TlsRevoked => list(text, 256, revoked),
         };
         value.map_err(|why| format!("invalid value for {self}: {why}"))
     }
@@ -151,6 +156,25 @@ fn certificate_name(name: &str) -> Result<String, String> {
         Ok(name)
     } else {
         Err(format!("{name:?} is not a host name or IP address"))
+    }
+}
+
+fn revoked(entry: &str) -> Result<String, String> {
+    let is_made_of = |text: &str, is_part: fn(&u8) -> bool| {
+        (1..=64).contains(&text.len()) && text.as_bytes().iter().all(is_part)
+    };
+    match entry.strip_prefix("serial:") {
+        Some(serial) if is_made_of(serial, u8::is_ascii_hexdigit) => Ok(format!(
+            "serial:{}",
+            serial.trim_start_matches('0').to_ascii_lowercase()
+        )),
+        None if entry == "invited" => Err("all invitations have the name `invited`".to_owned()),
+        None if is_made_of(entry, |it| it.is_ascii_alphanumeric() || *it == b'-') => {
+            Ok(entry.to_owned())
+        }
+        _ => Err(format!(
+            "{entry:?} is neither a client's name nor `serial:` with hex digits"
+        )),
     }
 }
 

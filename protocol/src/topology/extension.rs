@@ -162,6 +162,13 @@ impl Extension {
         if !self.settings.is_empty() {
             self.require(Version::SETTINGS, "a cluster setting")?;
         }
+        if self
+            .settings
+            .get(super::ClusterSetting::TlsRevoked)
+            .is_some()
+        {
+            self.require(Version::UPKEEP, "revoking a certificate")?;
+        }
         if !self.created.is_empty() {
             self.require(Version::FRONT_ENDS, "the creation time of a keyspace")?;
         }

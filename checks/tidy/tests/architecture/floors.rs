@@ -93,6 +93,7 @@ const FLOORS: &[(&str, &[&str])] = &[
     (
         "interfaces/backup/src",
         &[
+            "schedule",
             "create fuzzing",
             "prune restore verify",
             "catalog keys layer lease target",

@@ -1,21 +1,23 @@
 //! [`Checks`]: find corruption in the layers on which a run would build.
 //!
-//! A single run waits for its check. A follower checks in the background, which delays no run.
+//! A single run waits for its check. Most read only the files that the store lists as rewritten, and
+//! so miss silent corruption until the next full check. A follower reads all files in the
+//! background, which delays no run.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::time::Duration;
 
-use dunlin_client::{Keyspace, KeyspaceId, boxed};
+use dunlin_client::{Keyspace, KeyspaceId, Stamp, boxed};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 use super::Backup;
 use crate::error::{Damage, Error};
-use crate::format::{Extent, Saved};
+use crate::format::{Check, Extent, Layer, RunName, Saved};
 use crate::lease::require;
 use crate::pace::joined;
 use crate::progress::Progress;
-use crate::verify::damaged_layers;
+use crate::verify::{Unchanged, damaged_layers};
 
 /// How often a follower checks its layers.
 const PERIOD: Duration = Duration::from_secs(86_400);
@@ -30,8 +32,8 @@ pub(super) struct Checks {
     task: JoinSet<Result<Damaged, Error>>,
     /// When a follower's next check is due. `None` means now.
     due: Option<Instant>,
-    /// The keyspaces that a single run has checked.
-    done: BTreeSet<KeyspaceId>,
+    /// The keyspaces that a single run has checked, and whether it has read all their files.
+    done: BTreeMap<KeyspaceId, bool>,
     /// The corrupt layers, by their heads.
     damaged: Damaged,
 }
@@ -49,19 +51,43 @@ impl Backup {
         let mut ids = Vec::from_iter(keyspaces.iter().map(|it| it.id));
         // The run would reuse the chunks of other keyspaces, which nobody checks.
         base.keyspaces.retain(|id, _| ids.contains(id));
-        ids.retain(|it| !checks.done.contains(it));
-        let heads = |all: &BTreeMap<_, Saved>| {
-            let layers = ids.iter().filter_map(|it| all.get(it));
-            Vec::from_iter(layers.flat_map(|it| &it.layers).map(|it| it.head))
-        };
-        if !self.follows {
-            let found = damaged_layers(&self.store, heads(&base.keyspaces), &self.progress).await?;
+        ids.retain(|it| !checks.done.contains_key(it) && base.keyspaces.contains_key(it));
+        if !self.follows && !ids.is_empty() {
+            let (store, runs) = (&self.store, self.store.list::<RunName>().await?);
+            let now = self.client.cluster_time().unwrap_or_default();
+            let checked_at = |id: &KeyspaceId| {
+                let check = base.keyspaces[id].check?;
+                let is_recent =
+                    now.0.abs_diff(check.read.0) < self.options.verify_period.as_millis() as u64;
+                let run = runs
+                    .iter()
+                    .find(|it| it.name.id == check.run && is_recent)?;
+                Some(run.written)
+            };
+            let (recent, due): (Vec<_>, Vec<_>) =
+                ids.iter().partition(|it| checked_at(it).is_some());
+            let mut found = Damaged::new();
+            if let Some(since) = recent.iter().filter_map(checked_at).min() {
+                let (unchanged, layers) = (
+                    Unchanged::since(store, since).await?,
+                    layers(&base.keyspaces, &recent),
+                );
+                found = damaged_layers(store, layers, unchanged, &self.progress).await?;
+            }
+            let (none, layers) = (Unchanged::default(), layers(&base.keyspaces, &due));
+            found.extend(damaged_layers(store, layers, none, &self.progress).await?);
             // Without a lease, a prune may have removed the files together with their manifest.
             for source in base.sources.iter().filter(|_| !found.is_empty()) {
                 require(&self.store, source).await?;
             }
             checks.damaged.extend(found);
-            checks.done.extend(&ids);
+            checks
+                .done
+                .extend(ids.iter().map(|it| (*it, due.contains(it))));
+        }
+        for keyspace in keyspaces.iter().filter(|_| !self.follows) {
+            // This backup writes all files of the others itself.
+            checks.done.entry(keyspace.id).or_insert(true);
         }
         match checks.task.try_join_next().map(joined) {
             Some(Ok(found)) => {
@@ -90,11 +116,34 @@ impl Backup {
         let is_due = checks.due.is_none_or(|it| it <= Instant::now()) && self.only.is_none();
         if self.follows && is_due && checks.task.is_empty() {
             checks.due = Some(Instant::now() + PERIOD);
-            let (store, heads) = (self.store.clone(), heads(&base.keyspaces));
+            let (store, layers) = (self.store.clone(), layers(&base.keyspaces, &ids));
             checks.task.spawn(boxed(async move {
-                damaged_layers(&store, heads, &Progress::default()).await
+                damaged_layers(&store, layers, Unchanged::default(), &Progress::default()).await
             }));
         }
         Ok(())
     }
+
+    /// Returns the last check of a keyspace, once a run has built on its state `before`.
+    pub(super) fn check_of(&self, before: Option<&Saved>, run: Stamp) -> Option<Check> {
+        let Some(before) = before else {
+            return Some(Check {
+                run,
+                read: run.wall(),
+            });
+        };
+        match self.checks.done.get(&before.id) {
+            Some(true) => Some(Check {
+                run,
+                read: run.wall(),
+            }),
+            Some(false) => before.check.map(|it| Check { run, ..it }),
+            None => before.check,
+        }
+    }
+}
+
+fn layers(all: &BTreeMap<KeyspaceId, Saved>, ids: &[KeyspaceId]) -> Vec<Layer> {
+    let saved = ids.iter().filter_map(|it| all.get(it));
+    saved.flat_map(|it| it.layers.clone()).collect()
 }

@@ -209,6 +209,7 @@ impl Reading<'_> {
             is_whole: before.is_some_and(|it| it.is_whole),
             cursors: before.map_or(vec![None; LANES], |it| it.cursors.clone()),
             layers: before.map_or(Vec::new(), |it| it.layers.clone()),
+            check: backup.check_of(before, self.id),
         };
         let pass = Pass {
             client: client.in_keyspace(&keyspace.name).pinned_to(keyspace.id),

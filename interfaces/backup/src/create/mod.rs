@@ -49,8 +49,10 @@ pub struct BackupOptions {
     pub keyspaces: Vec<String>,
     /// Whether the first run reads all keys, and uses no file of a finished run.
     pub is_full: bool,
-    /// Whether the files on which runs build are read, so that corrupt ones are replaced.
+    /// Whether the files on which runs build are checked, so that corrupt ones are replaced.
     pub verifies: bool,
+    /// How often that check reads all of them. In between, it reads those that were rewritten.
+    pub verify_period: Duration,
     /// Whether [`Backup::once`] ends with a short run during which no transaction commits. That run
     /// has each transaction whole or not at all. This needs a cluster admin.
     pub holds_transactions: bool,
@@ -72,6 +74,7 @@ impl Default for BackupOptions {
             keyspaces: Vec::new(),
             is_full: false,
             verifies: true,
+            verify_period: Duration::from_secs(7 * 86_400),
             holds_transactions: false,
             bytes_per_second: 64 << 20,
             // A run takes 1 to 4 s, so the newest one began less than 15 s ago.

@@ -73,6 +73,11 @@ impl Backup {
                 .run(|| self.client.kept())
                 .await?;
         }
+        if let Some(error) = outage.as_ref().filter(|_| !self.lacks_system) {
+            self.progress.note(format!(
+                "`system` or a majority of the nodes does not answer, so the run can only be partial: {error}"
+            ));
+        }
         self.lacks_system = outage.is_some();
         let system = outage.map(|error| Failed::new(Some(KeyspaceId::SYSTEM), "system", error));
         let mut failed = Vec::from_iter(system);

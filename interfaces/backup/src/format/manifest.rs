@@ -107,6 +107,18 @@ pub(crate) struct Saved {
     pub(crate) cursors: Vec<Option<String>>,
     /// The layers, the oldest first. A later record of a key replaces an earlier one.
     pub(crate) layers: Vec<Layer>,
+    /// The last check of the layers.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) check: Option<Check>,
+}
+
+/// When the layers of a keyspace were found intact.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub(crate) struct Check {
+    /// The last run that found no file missing or rewritten.
+    pub(crate) run: Stamp,
+    /// When all their bytes were last read or written.
+    pub(crate) read: Millis,
 }
 
 /// Segments that together have at most one record of each key.

@@ -6,6 +6,7 @@
 //! | `data/OWNER-NUMBER.segment` | [Blocks](block) of records, and then their [`Index`] |
 //! | `chunks/OWNER/HASH` | A piece of a large value |
 //! | `leases/OWNER.lease` | A [`Claim`]: what unfinished work needs, and how far it is |
+//! | `schedule-ID` | Nothing. It [marks](ScheduleName) the target of a schedule |
 //! | `keys/KEY-RECIPIENT.key` | Format 2: a [`KeyFile`] |
 //! | `leases/0000000000000….lease` | Format 2: a [marker](MarkerName) |
 //!
@@ -35,8 +36,10 @@ pub(crate) use block::{Body, Chunk, Record, Records, Value};
 pub(crate) use cipher::{Cipher, DataKey, KeyId};
 pub(crate) use index::{Block, Extent, Index};
 pub(crate) use key_file::KeyFile;
-pub(crate) use manifest::{Choice, Claim, Layer, Manifest, Saved, Service};
-pub(crate) use names::{ChunkName, KeyName, LeaseName, MarkerName, Name, RunName, SegmentName};
+pub(crate) use manifest::{Check, Choice, Claim, Layer, Manifest, Saved, Service};
+pub(crate) use names::{
+    ChunkName, KeyName, LeaseName, MarkerName, Name, RunName, ScheduleName, SegmentName,
+};
 pub(crate) use settings::Settings;
 
 use crate::error::Error;

@@ -65,6 +65,27 @@ pub(crate) struct LeaseName(pub(crate) Stamp);
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) struct MarkerName(pub(crate) u64);
 
+/// The name of an empty file that marks the target of a schedule, which has this id.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(crate) struct ScheduleName(pub(crate) Stamp);
+
+impl Name for ScheduleName {
+    const FOLDER: &str = "schedule";
+
+    fn text(&self) -> String {
+        self.0.to_string()
+    }
+
+    fn parse(text: &str) -> Option<Self> {
+        text.parse().ok().map(Self)
+    }
+
+    /// It is in no folder, because one that root has created would lock the nodes out.
+    fn path(&self) -> Path {
+        Path::from(format!("{}-{}", Self::FOLDER, self.text()))
+    }
+}
+
 /// The name of a key file.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) struct KeyName {

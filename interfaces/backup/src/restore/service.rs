@@ -5,7 +5,7 @@ use std::time::Duration;
 use dunlin_client::{Error::Precondition, Level};
 use dunlin_protocol::ClusterSetting;
 use dunlin_protocol::message::SettingChange;
-use dunlin_protocol::system::{CORS, S3_SEED};
+use dunlin_protocol::system::{CORS, S3_SEED, Schedules};
 
 use super::Restore;
 use crate::error::Error;
@@ -18,6 +18,10 @@ impl Restore {
     /// Keeps what the cluster lacks, and notes all that it gets or does not get.
     pub(super) async fn plan_service(&mut self, saved: Option<Service>) -> Result<(), Error> {
         let note = |text| self.progress.note(text);
+        let system = self.client.in_keyspace("system");
+        if retry(|| system.get(Schedules::KEY)).await?.is_none() {
+            note("this cluster has no scheduled backups: afterwards, run `dunlin backup schedule` with a new target".to_owned());
+        }
         let Some(mut service) = saved else {
             note(format!(
                 "the backup has no cluster settings or S3 keys, and from before 0.1.3 no CORS rules: use `dunlin cluster set` and PutBucketCors. For S3 keys, {NEW_KEYS}"
@@ -29,14 +33,14 @@ impl Restore {
             let (Some(value), own) = (service.settings.get(setting), present.get(setting)) else {
                 continue;
             };
-            // A list of databases may grow. The names in certificates belong to the old hosts.
+            // A list of databases may grow. The names in certificates belong to the old cluster.
             let extends = |own: &str| {
                 value
                     .strip_prefix(own)
                     .is_some_and(|it| it.starts_with(','))
             };
             let is_free = match setting {
-                ClusterSetting::TlsNames => false,
+                ClusterSetting::TlsNames | ClusterSetting::TlsRevoked => false,
                 ClusterSetting::RedisDatabases => own.is_none_or(extends),
                 _ => own.is_none(),
             };
@@ -45,11 +49,14 @@ impl Restore {
                 continue;
             }
             if own != Some(value) {
-                note(not_set(setting, value, "the cluster has its own"));
+                let why = own.map_or(
+                    "it is about the old certificates",
+                    |_| "the cluster has its own",
+                );
+                note(not_set(setting, value, why));
             }
             service.settings.set(setting, None);
         }
-        let system = self.client.in_keyspace("system");
         let own = retry(|| system.get(S3_SEED)).await?;
         match (&service.s3_seed, own) {
             (Some(seed), Some(own)) if seed[..] != own.value[..] => note(format!(

@@ -3,6 +3,7 @@
 mod http;
 mod tls;
 
+use std::collections::BTreeMap;
 use std::ffi::OsStr;
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -12,6 +13,7 @@ use std::time::Duration;
 use std::{fmt, io};
 
 use dunlin_protocol::forms::unquote;
+use dunlin_protocol::system::Schedule;
 use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey, Checksum};
 use object_store::local::LocalFileSystem;
 use object_store::prefix::PrefixStore;
@@ -106,6 +108,66 @@ impl Target {
     /// # Errors
     /// Fails if there is no such folder, or if S3 has no credentials.
     pub fn open(&self) -> Result<Store, Error> {
+        self.open_with(&variables().collect())
+    }
+
+    /// Returns the name that means the same target on other machines.
+    ///
+    /// # Errors
+    /// Fails if a folder's path is not UTF-8.
+    pub fn absolute(&self) -> Result<String, Error> {
+        let Place::Folder(folder) = &self.0 else {
+            return Ok(self.to_string());
+        };
+        let path =
+            std::path::absolute(folder).map_err(|e| Error::store(format!("find {self}"), &e))?;
+        let path = PathBuf::from_iter(path.components())
+            .into_os_string()
+            .into_string();
+        path.map_err(|_| Error::Invalid(format!("the path {self} is not UTF-8")))
+    }
+
+    /// Gives a schedule what other machines need to reach this target.
+    ///
+    /// # Errors
+    /// Fails if the credentials are temporary.
+    pub fn lend_to(&self, schedule: &mut Schedule) -> Result<(), Error> {
+        let Place::S3 { asks_instance, .. } = self.0 else {
+            return Ok(());
+        };
+        let is_lent = |name: &str| {
+            let is_own = |it| name.starts_with(it);
+            let has_role = ["AWS_ROLE_", "AWS_WEB_IDENTITY_", "AWS_CONTAINER_"]
+                .into_iter()
+                .any(is_own);
+            let is_key = ["AWS_ACCESS_KEY", "AWS_SECRET_", "AWS_SESSION_", "AWS_TOKEN"]
+                .into_iter()
+                .any(is_own);
+            is_own("AWS_") && !has_role && !(is_key && asks_instance)
+        };
+        schedule.variables = variables()
+            .filter(|(name, value)| is_lent(name) && !unquote(value).is_empty())
+            .collect();
+        schedule.asks_instance = asks_instance;
+        if schedule.variables.contains_key("AWS_SESSION_TOKEN") {
+            let message = "AWS_SESSION_TOKEN will expire: use permanent access keys, or --instance-credentials for the nodes' own role";
+            return Err(Error::Invalid(message.to_owned()));
+        }
+        Ok(())
+    }
+
+    /// Opens the target of a schedule.
+    ///
+    /// # Errors
+    /// Fails like [`open`](Self::open).
+    pub fn open_scheduled(name: &str, schedule: &Schedule) -> Result<Store, Error> {
+        let own = variables().filter(|_| schedule.asks_instance);
+        let target = Self::parse(name.as_ref(), schedule.asks_instance)?;
+        target.open_with(&own.chain(schedule.variables.clone()).collect())
+    }
+
+    fn open_with(&self, variables: &BTreeMap<String, String>) -> Result<Store, Error> {
+        let variables = || variables.clone().into_iter();
         let cannot = |e: &Cause| Error::store(format!("open {self}"), e);
         match &self.0 {
             Place::Folder(folder) => {

@@ -267,3 +267,30 @@ fn a_prune_passes_a_missing_file_and_keeps_the_last_run_that_has_all() {
         Ok(())
     });
 }
+
+#[test]
+fn only_a_weekly_run_reads_all_that_it_builds_on() {
+    cluster(1).run(async |net| {
+        let (client, shelf) = (connect(&net).await?, Shelf::new());
+        fill(&client, 0..50, "a").await?;
+        client.put("large", noise(200_000, 0)).await?;
+        net.sleep(5 * SECOND).await;
+        shelf.save(&client).await?;
+        let mut read = Vec::new();
+        for _ in 0..4 {
+            net.sleep(20 * SECOND).await;
+            // The 200 chunks are read eight at a time.
+            shelf
+                .objects
+                .config_mut(|it| it.wait_get_per_call = SECOND / 5);
+            let (began, backup) = (
+                net.elapsed(),
+                shelf.backup(&client, |it| it.verify_period = 55 * SECOND),
+            );
+            backup.once().await?;
+            read.push(net.elapsed() - began > 5 * SECOND);
+        }
+        assert_eq!(read, [false, false, true, false]);
+        Ok(())
+    });
+}

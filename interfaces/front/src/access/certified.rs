@@ -9,6 +9,8 @@ use rustls::pki_types::{CertificateDer, UnixTime};
 use rustls::server::danger::ClientCertVerifier;
 use tokio::sync::watch;
 
+use crate::live::Live;
+
 /// Longest time between two looks at the wall clock, which may jump.
 const LOOK_AGAIN: Duration = Duration::from_secs(3_600);
 
@@ -33,6 +35,8 @@ struct Trust {
     chain: Vec<CertificateDer<'static>>,
     verifier: watch::Receiver<Verifier>,
     is_trusted: bool,
+    fields: Option<Fields>,
+    revoked: watch::Receiver<Arc<Vec<String>>>,
 }
 
 impl Certified {
@@ -41,9 +45,11 @@ impl Certified {
     pub(crate) fn of(
         chain: &[CertificateDer<'static>],
         verifier: watch::Receiver<Verifier>,
+        revoked: &Live<Vec<String>>,
     ) -> Option<Self> {
         let ends = chain.iter().filter_map(|der| expiry(der));
-        let name = Fields::of_der(chain.first()?).map(|fields| fields.name);
+        let fields = Fields::of_der(chain.first()?);
+        let name = fields.as_ref().map(|it| it.name.clone());
         Some(Self {
             rights: Rights::of_certificate(chain.first()?),
             name: name.unwrap_or_default().into(),
@@ -52,11 +58,13 @@ impl Certified {
                 chain: chain.to_vec(),
                 verifier,
                 is_trusted: true,
+                fields,
+                revoked: revoked.subscribe(),
             })),
         })
     }
 
-    /// Returns the rights, or `None` if the certificate has expired or its CA was removed.
+    /// Returns the rights, or `None` if the certificate has expired, is revoked, or has lost its CA.
     pub fn rights(&self) -> Option<&Rights> {
         let mut trust = self.trust.lock().unwrap_or_else(PoisonError::into_inner);
         if trust.verifier.has_changed().unwrap_or(false) {
@@ -66,7 +74,11 @@ impl Certified {
                 .verify_client_cert(own, issuers, UnixTime::now())
                 .is_ok();
         }
-        (trust.is_trusted && self.left().is_some()).then_some(&self.rights)
+        let is_revoked = trust
+            .fields
+            .as_ref()
+            .is_some_and(|it| it.is_revoked(&trust.revoked.borrow()));
+        (trust.is_trusted && !is_revoked && self.left().is_some()).then_some(&self.rights)
     }
 
     /// Waits until the certificate has expired. Waits for ever without one.
@@ -112,8 +124,12 @@ mod tests {
     fn rights_survive_a_new_ca_and_end_with_their_own() {
         let (own, other) = (ending_in(2999), ending_in(2999));
         let verifier = watch::Sender::new(trusting(&[&own]));
-        let certified = Certified::of(std::slice::from_ref(&own), verifier.subscribe());
+        let revoked = Live::new(Vec::new());
+        let certified = Certified::of(std::slice::from_ref(&own), verifier.subscribe(), &revoked);
         let certified = certified.expect("it has a certificate");
+        revoked.set(vec![Fields::of_der(&own).expect("it is valid").serial]);
+        assert!(certified.rights().is_none());
+        revoked.set(vec![Fields::of_der(&other).expect("it is valid").serial]);
         verifier.send_replace(trusting(&[&own, &other]));
         assert!(certified.rights().is_some());
         verifier.send_replace(trusting(&[&other]));
@@ -125,7 +141,7 @@ mod tests {
         let has_rights = |years: &[i32]| {
             let chain: Vec<_> = years.iter().copied().map(ending_in).collect();
             let verifier = watch::Sender::new(trusting(&[&ending_in(2999)]));
-            Certified::of(&chain, verifier.subscribe())
+            Certified::of(&chain, verifier.subscribe(), &Live::new(Vec::new()))
                 .is_some_and(|certified| certified.rights().is_some())
         };
         assert!(has_rights(&[2999]) && has_rights(&[2999, 4096]));

@@ -132,7 +132,7 @@ impl Credential {
             Self::Certificate(certified) => certified.rights().cloned().ok_or_else(|| {
                 refusal(
                     Status::Unauthenticated,
-                    "the client's certificate has expired, or its CA was removed",
+                    "the client's certificate has expired or was revoked, or its CA was removed",
                 )
             }),
         }

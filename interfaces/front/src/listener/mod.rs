@@ -83,7 +83,9 @@ impl Listener {
         let tls = settings
             .tls
             .then(|| Tls::new(protocol, cluster.credentials(), cluster.public_tls.clone()));
-        let tls = tls.transpose()?;
+        let tls = tls
+            .transpose()?
+            .map(|it| it.refusing(cluster.revoked.clone()));
         let listener = TcpListener::bind(settings.listen)?;
         widen_backlog(&listener, &settings)?;
         listener.set_nonblocking(true)?;

@@ -17,6 +17,7 @@ use tokio_rustls::server::TlsStream;
 
 use super::Protocol;
 use crate::access::{Certified, Verifier};
+use crate::live::Live;
 use crate::public_tls::{PublicTls, provider};
 use crate::wire::{Tap, Wire};
 
@@ -31,6 +32,7 @@ pub(crate) struct Tls {
     config: watch::Sender<Configs>,
     /// The verifier of `config`, for the connections that are already open.
     verifier: watch::Sender<Verifier>,
+    revoked: Live<Vec<String>>,
 }
 
 /// Separate configurations keep TLS 1.2 away from the node's certificate.
@@ -54,7 +56,13 @@ impl Tls {
             public,
             config: watch::Sender::new(config),
             verifier: watch::Sender::new(verifier),
+            revoked: Live::new(Vec::new()),
         })
+    }
+
+    /// Gives no rights to the certificates that these entries of `tls.revoked` name.
+    pub(crate) fn refusing(self, revoked: Live<Vec<String>>) -> Self {
+        Self { revoked, ..self }
     }
 
     /// Uses other certificates from now on. Keeps the present ones if those cannot be used.
@@ -114,7 +122,7 @@ impl Tls {
             }
         };
         let shown = stream.get_ref().1.peer_certificates();
-        let certified = shown.and_then(|chain| Certified::of(chain, verifier));
+        let certified = shown.and_then(|chain| Certified::of(chain, verifier, &self.revoked));
         Ok((stream, certified))
     }
 }
@@ -323,7 +331,6 @@ mod tests {
         assert!(error.to_string().contains("CertificateExpired"), "{error}");
     }
 
-    /// A new CA is the only way to shut out the owner of a certificate.
     #[tokio::test]
     async fn renewed_certificates_end_old_connections() {
         dunlin_tidy::deadline();

@@ -106,6 +106,7 @@ async fn certify(client: &Client, node: NodeId, joining: &Joining) -> Result<Str
     let issuer = issuer::find(client).await?.ok_or(AdminError::NoIssuer)?;
     let mut hosts = client.cluster_settings().list(ClusterSetting::TlsNames);
     hosts.extend_from_slice(&joining.hosts);
+    hosts.extend(Box::pin(issuer::shared_names(client, node)).await);
     Ok(issuer.certify_node(node, &hosts, &joining.key)?)
 }
 

@@ -3,16 +3,25 @@
 //! The operator's CA vouches for it. The cluster keeps it with its key in the keyspace `system`,
 //! which only nodes and cluster admins read.
 
-use dunlin_client::{Client, ClusterSetting, Credentials, NodeId};
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use dunlin_client::{Client, ClusterSetting, Credentials, Member, NodeId, boxed, join_all};
 use dunlin_protocol::system::ISSUER;
+use dunlin_protocol::x509::Fields;
 use serde::{Deserialize, Serialize};
 
 use super::AdminError;
 use super::record::change;
+use crate::config::host_of;
 use crate::shell::system_time;
 use crate::shell::transport::tls::{
-    CertifiedKey, ClusterCa, NodeTls, draw_key, hosts_of, public_key,
+    ANY_NODE, CertifiedKey, ClusterCa, NodeTls, bare_host, draw_key, hosts_of, public_key,
 };
+
+/// Maximum number of members whose certificates are compared, and how long each has to answer.
+const ASKED_PEERS: usize = 7;
+const PEER_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The issuer as it is stored.
 #[derive(Serialize, Deserialize)]
@@ -68,8 +77,31 @@ fn read(record: &[u8]) -> Result<ClusterCa, AdminError> {
     ClusterCa::load_delegate(&record.cert_pem, &record.key_pem).map_err(|e| damaged(&e))
 }
 
-/// Returns a new certificate and key for a node whose `present` ones are due or lack one of
-/// `tls.names`, or else `None`. Without an issuer, the operator takes care of certificates.
+/// Returns the names that most of the other members have in their certificates, on at least two
+/// hosts. A load balancer's is one of them.
+pub(super) async fn shared_names(client: &Client, node: NodeId) -> Vec<String> {
+    let topology = client.topology();
+    let peers = topology
+        .staying()
+        .filter(|it| it.id != node && !topology.newcomers.contains_key(&it.id));
+    let names_of = async |peer: &Member| {
+        client.status_of(peer.id, PEER_TIMEOUT).await.ok()?;
+        let names = Fields::of_der(&client.certificate_of(peer.id)?)?.hosts?;
+        Some((host_of(&peer.address).to_owned(), names))
+    };
+    let asked = peers.take(ASKED_PEERS).map(|it| boxed(names_of(it)));
+    let peers = Vec::from_iter(join_all(asked.collect()).await.into_iter().flatten());
+    let is_shared = |name: &&String| {
+        let having = || peers.iter().filter(|(_, names)| names.contains(name));
+        let hosts = BTreeSet::from_iter(having().map(|(host, _)| host));
+        2 * having().count() > peers.len() && hosts.len() > 1 && !name.ends_with(ANY_NODE)
+    };
+    let shared = peers.iter().flat_map(|(_, names)| names).filter(is_shared);
+    BTreeSet::from_iter(shared.cloned()).into_iter().collect()
+}
+
+/// Returns a new certificate and key for a node whose `present` ones are due, or lack its address,
+/// one of `tls.names` or a shared name. Without an issuer, the operator takes care of certificates.
 pub async fn renew(
     client: &Client,
     node: NodeId,
@@ -79,14 +111,23 @@ pub async fn renew(
         return Ok(None);
     };
     let mut hosts = hosts_of(&present.cert_pem)?;
-    let mut missing = client.cluster_settings().list(ClusterSetting::TlsNames);
-    missing.retain(|it| !hosts.contains(it));
+    let mut wanted = client.cluster_settings().list(ClusterSetting::TlsNames);
+    let is_missing = |name: &String| !hosts.iter().any(|it| it.eq_ignore_ascii_case(name));
+    wanted.extend(shared_names(client, node).await);
+    wanted.extend(
+        client
+            .topology()
+            .member(node)
+            .map(|it| bare_host(&it.address)),
+    );
     // TLS goes by the machine's clock, however far the cluster's time is from it.
-    if missing.is_empty() && !issuer.should_renew(&present.cert_pem, system_time())? {
+    let is_due =
+        wanted.iter().any(is_missing) || issuer.should_renew(&present.cert_pem, system_time())?;
+    if !is_due {
         return Ok(None);
     }
     let key_pem = draw_key()?;
-    hosts.append(&mut missing);
+    hosts.append(&mut wanted);
     let made = CertifiedKey {
         cert_pem: issuer.certify_node(node, &hosts, &public_key(&key_pem)?)?,
         key_pem,

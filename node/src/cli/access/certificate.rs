@@ -12,6 +12,7 @@ use dunlin_node::transport::tls::{
 use dunlin_protocol::forms::read_pem;
 use dunlin_protocol::{NodeId, Rights, Status};
 
+use super::revocation::Revoke;
 use super::rights::RawRights;
 use crate::cli::context::{find, with_client};
 use crate::cli::failure::Failure;
@@ -39,7 +40,9 @@ Examples:
   dunlin certificate client --days 30
                                   Create a certificate for clients
   dunlin certificate client report --read default
-                                  Create one with read access to one keyspace")]
+                                  Create one with read access to one keyspace
+  dunlin certificate revoke report
+                                  Lock it out again")]
 pub(crate) struct RawCertificate {
     #[command(subcommand)]
     kind: RawKind,
@@ -87,17 +90,23 @@ enum RawKind {
         #[arg(long, value_name = "DIR", default_value = ".")]
         authority: PathBuf,
     },
+    Revoke(Revoke),
 }
 
-/// Where the authority is that vouches for the cluster's own one.
+/// A task that needs a running cluster.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) struct Delegate(PathBuf);
+pub(crate) enum Online {
+    /// With the folder of the authority that vouches for the cluster's own one.
+    Delegate(PathBuf),
+    Revoke(Revoke),
+}
 
 impl RawCertificate {
     /// Returns the task if it needs a running cluster.
-    pub(crate) fn delegate(&self) -> Option<Delegate> {
+    pub(crate) fn online(&self) -> Option<Online> {
         match &self.kind {
-            RawKind::Delegate { authority } => Some(Delegate(authority.clone())),
+            RawKind::Delegate { authority } => Some(Online::Delegate(authority.clone())),
+            RawKind::Revoke(task) => Some(Online::Revoke(task.clone())),
             _ => None,
         }
     }
@@ -192,8 +201,8 @@ impl TryFrom<RawCertificate> for Certificate {
                 };
                 (subject, days, folder.out)
             }
-            RawKind::Delegate { .. } => {
-                return Err(Failure::usage("`delegate` needs a running cluster"));
+            RawKind::Delegate { .. } | RawKind::Revoke(_) => {
+                return Err(Failure::usage("the command needs a running cluster"));
             }
         };
         check_days(days)?;
@@ -293,13 +302,15 @@ pub(crate) fn run(command: &Certificate, output: &mut Output) -> Result<(), Fail
     output.result(&line, facts)
 }
 
-/// Lets the cluster issue certificates.
-pub(crate) async fn delegate(
+pub(crate) async fn run_online(
     common: &Common,
-    Delegate(authority): &Delegate,
+    task: Online,
     output: &mut Output,
 ) -> Result<(), Failure> {
-    let root = load(authority)?;
+    let root = match task {
+        Online::Delegate(authority) => load(&authority)?,
+        Online::Revoke(task) => return task.run(common, output).await,
+    };
     with_client(common, async |client| {
         Ok(issuer::install(client, &root).await?)
     })

@@ -6,9 +6,9 @@ use std::io::{self, Write};
 use std::os::unix::fs::{PermissionsExt, fchown};
 use std::path::{Path, PathBuf};
 
-use dunlin_client::{Client, Context};
+use dunlin_client::{Client, ClusterSetting, Context};
 use dunlin_durable::{Draft, Kind};
-use dunlin_node::config::{ConfigFile, host_of};
+use dunlin_node::config::{Config, ConfigFile, host_of};
 use dunlin_node::transport::tls::{CERTIFICATE_DAYS, Expiry};
 use dunlin_protocol::{Member, Status};
 
@@ -25,7 +25,8 @@ use crate::cli::terminal::output::Output;
 #[command(after_help = "\
 Examples:
   sudo dunlin context create laptop    On a host: create laptop.toml
-  sudo dunlin context create shop --write orders --days 90")]
+  sudo dunlin context create shop --write orders --days 90
+  sudo dunlin context recover          Make this host's own context again")]
 pub(crate) enum ContextTask {
     /// Create one file with the nodes' addresses, the CA, and a new certificate and key
     ///
@@ -43,6 +44,15 @@ pub(crate) enum ContextTask {
         #[arg(long, value_name = "FILE")]
         out: Option<PathBuf>,
     },
+    /// Make a host's own admin context again, from its node's configuration
+    ///
+    /// It becomes context.toml beside the configuration, and names the node's certificate. The
+    /// cluster need not run. With it, `dunlin context create` replaces any other lost context.
+    Recover {
+        /// The node's configuration
+        #[arg(long, value_name = "FILE", default_value = "/etc/dunlin/node.toml")]
+        config: PathBuf,
+    },
 }
 
 pub(crate) async fn run(
@@ -50,16 +60,28 @@ pub(crate) async fn run(
     task: ContextTask,
     output: &mut Output,
 ) -> Result<(), Failure> {
-    let ContextTask::Create {
-        name,
-        rights,
-        days,
-        out,
-    } = task;
+    let (name, rights, days, out) = match task {
+        ContextTask::Create {
+            name,
+            rights,
+            days,
+            out,
+        } => (name, rights, days, out),
+        ContextTask::Recover { config } => return recover(&config, output),
+    };
     let rights = client_rights(&name, rights)?;
     check_days(days)?;
     let source = find(common.context.as_deref())?;
     let context = with_client(common, async |client| {
+        if client
+            .cluster_settings()
+            .list(ClusterSetting::TlsRevoked)
+            .contains(&name)
+        {
+            return Err(Failure::usage(format!(
+                "the name `{name}` is revoked: choose another one"
+            )));
+        }
         let issuer = find_issuer(client, &source).await?.issuing_for(days);
         let made = issuer.issue_limited_client(&name, &rights)?;
         Ok(Context {
@@ -85,6 +107,23 @@ pub(crate) async fn run(
             ("ends_at_millis", until.at().0.into()),
         ],
     )
+}
+
+fn recover(file: &Path, output: &mut Output) -> Result<(), Failure> {
+    let file = std::path::absolute(file).map_err(|e| Failure::usage(format!("--config: {e}")))?;
+    let config = &Config::load(&file, None)?[0];
+    let mut own = config.listen;
+    if own.ip().is_unspecified() {
+        own.set_ip(std::net::Ipv4Addr::LOCALHOST.into());
+    }
+    let founders = config.founders.members.iter().map(|it| it.address.clone());
+    let nodes = [own.to_string()]
+        .into_iter()
+        .chain(founders.filter(|it| *it != own.to_string()));
+    let file = file.with_file_name(CONTEXT);
+    create(&file, &of_node(config, nodes.collect()), None)?;
+    let file = file.display().to_string();
+    output.result(&format!("created {file}"), [("context", file.into())])
 }
 
 /// Lists all members, the local region first. HTTP clients get only that region's hosts.
@@ -129,9 +168,13 @@ pub(crate) fn write_for_node(
     }
     let configs = config.check(Path::new(""));
     let config = &configs.map_err(|e| Failure::new(Status::InvalidConfig, e.to_string()))?[0];
+    create(&file, &of_node(config, nodes), None)
+}
+
+fn of_node(config: &Config, nodes: Vec<String>) -> Context {
     let http = config.http.iter().filter(|it| it.tls).zip(&nodes);
     let http = http.map(|(http, own)| format!("{}:{}", host_of(own), http.listen.port()));
-    let context = Context {
+    Context {
         cluster: None,
         ca: config.tls.ca.display().to_string(),
         cert: config.tls.cert.display().to_string(),
@@ -139,8 +182,7 @@ pub(crate) fn write_for_node(
         max_mtu: None,
         http: http.collect(),
         nodes,
-    };
-    create(&file, &context, None)
+    }
 }
 
 fn create(file: &Path, context: &Context, owner: Option<(u32, u32)>) -> Result<(), Failure> {

@@ -2,5 +2,6 @@
 
 pub(crate) mod certificate;
 pub(crate) mod context;
+mod revocation;
 pub(crate) mod rights;
 pub(crate) mod token;

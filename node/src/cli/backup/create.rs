@@ -38,8 +38,11 @@ pub(super) struct RawCreate {
     /// whole or not at all. Needs a cluster admin
     #[arg(long, conflicts_with = "follow")]
     hold_transactions: bool,
-    /// Do not read the files of earlier runs. This saves time and traffic, but the run may then
-    /// depend on a corrupt file
+    /// Read all files that the run builds on. By default that happens once a week, and other runs
+    /// look only for missing and rewritten files
+    #[arg(long, conflicts_with = "no_verify")]
+    verify: bool,
+    /// Do not check the files of earlier runs, so the run may depend on a missing or corrupt one
     #[arg(long)]
     no_verify: bool,
     /// Maximum read throughput, in bytes per second, or 0 for no limit [default: 64MiB]
@@ -59,6 +62,9 @@ impl RawCreate {
         (options.keyspaces, options.is_full) = (keyspaces, self.full);
         options.holds_transactions = self.hold_transactions;
         options.verifies = !self.no_verify;
+        if self.verify {
+            options.verify_period = std::time::Duration::ZERO;
+        }
         options.bytes_per_second = self.rate.unwrap_or(options.bytes_per_second);
         if let Some(every) = &self.every {
             options.period = duration("--every", every)?;

@@ -5,6 +5,7 @@ mod keys;
 mod permanent;
 mod place;
 mod restore;
+pub(super) mod schedule;
 mod upkeep;
 
 use std::time::Duration;
@@ -20,6 +21,7 @@ use crate::cli::terminal::output::{Output, counted, human_bytes};
 use crate::cli::terminal::progress::Progress;
 
 pub(crate) use self::restore::{RawRestore, Restore, run as restore};
+pub(crate) use self::schedule::scheduler;
 
 /// Time between two looks at the progress.
 const LOOK: Duration = Duration::from_millis(200);
@@ -32,6 +34,7 @@ const LOOK: Duration = Duration::from_millis(200);
 #[derive(clap::Args, Debug)]
 #[command(after_help = "\
 Examples:
+  dunlin backup schedule s3://backups/shop --keep 1d --keep-daily 30
   dunlin backup create /mnt/backups/shop
   dunlin backup create s3://backups/shop --follow
   dunlin backup keygen backup.key
@@ -46,6 +49,11 @@ pub(crate) struct RawBackup {
 
 #[derive(clap::Subcommand, Debug)]
 enum RawTask {
+    Schedule(schedule::RawSchedule),
+    #[command(hide = true)]
+    RunScheduled {
+        node: u64,
+    },
     Create(create::RawCreate),
     #[command(alias = "ls")]
     List(upkeep::RawList),
@@ -62,6 +70,7 @@ pub(crate) struct Backup(Command);
 #[derive(Debug)]
 enum Command {
     Keygen(keys::Keygen),
+    Schedule(schedule::Task),
     At(Place, Task),
 }
 
@@ -80,6 +89,13 @@ impl Backup {
     /// `keyspaces` is the text of `--keyspace`.
     pub(crate) fn new(raw: RawBackup, keyspaces: Option<String>) -> Result<Self, Failure> {
         let (target, task) = match raw.task {
+            RawTask::Schedule(raw) => {
+                return Ok(Self(Command::Schedule(raw.check(names(keyspaces)?)?)));
+            }
+            RawTask::RunScheduled { node } => {
+                let task = schedule::Task::Run(dunlin_protocol::NodeId(node));
+                return Ok(Self(Command::Schedule(task)));
+            }
             RawTask::Create(raw) => raw.check(names(keyspaces)?)?,
             RawTask::List(raw) => raw.check(),
             RawTask::Verify(raw) => raw.check()?,
@@ -100,13 +116,17 @@ impl Backup {
     pub(crate) fn is_destructive(&self) -> bool {
         match &self.0 {
             Command::At(_, Task::Recipients(task)) => !matches!(task, keys::Task::List),
+            Command::Schedule(task) => matches!(task, schedule::Task::Off(_)),
             command => matches!(command, Command::At(_, Task::Prune(_))),
         }
     }
 
     /// Whether the command reads a cluster, and not only the target.
     pub(crate) fn is_client(&self) -> bool {
-        matches!(self.0, Command::At(_, Task::Create(_)))
+        matches!(
+            self.0,
+            Command::At(_, Task::Create(_)) | Command::Schedule(_)
+        )
     }
 }
 
@@ -130,6 +150,7 @@ pub(crate) async fn run(
 ) -> Result<(), Failure> {
     let (place, task) = match command {
         Command::Keygen(task) => return task.run(output),
+        Command::Schedule(task) => return Box::pin(schedule::run(common, task, output)).await,
         Command::At(place, task) => (place, task),
     };
     place.warn();

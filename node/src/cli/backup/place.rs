@@ -82,12 +82,23 @@ impl Place {
         if !self.has_identity() {
             return Ok(store);
         }
-        let (mut secret, progress) = ([0; 32], Progress::default());
-        let generated = SysRng.try_fill_bytes(&mut secret);
-        generated.map_err(|error| Failure::local(format!("cannot generate a key: {error}")))?;
-        let work = dunlin_backup::encrypt(&store, &self.identities, secret, &progress);
+        let progress = Progress::default();
+        let work = dunlin_backup::encrypt(&store, &self.identities, data_key()?, &progress);
         shown(common, false, &progress, Box::pin(work)).await
     }
+
+    /// Returns the text of a file with the identities, if there are any.
+    pub(super) fn identity_file(&self) -> Option<String> {
+        self.has_identity()
+            .then(|| self.identities.iter().map(Identity::to_file).collect())
+    }
+}
+
+pub(super) fn data_key() -> Result<[u8; 32], Failure> {
+    let mut secret = [0; 32];
+    let generated = SysRng.try_fill_bytes(&mut secret);
+    generated.map_err(|error| Failure::local(format!("cannot generate a key: {error}")))?;
+    Ok(secret)
 }
 
 /// Reads a file of identities or recipients.

@@ -49,25 +49,32 @@ pub(super) struct RawVerify {
 /// 0 turns an option off, and at least one must be on. Runs are removed with all their keyspaces,
 /// so --keyspace is refused.
 #[derive(clap::Args, Debug)]
-#[command(group = clap::ArgGroup::new("rule").required(true).multiple(true))]
+#[command(mut_group("rule", |it| it.required(true)))]
 pub(super) struct RawPrune {
     #[command(flatten)]
     target: RawTarget,
-    /// Keep all runs within this period, such as 12h or 7d
-    #[arg(long, value_name = "TIME", group = "rule")]
-    keep: Option<String>,
-    /// Keep this many of the newest runs
-    #[arg(long, value_name = "COUNT", group = "rule")]
-    keep_last: Option<usize>,
-    /// Keep the last run of each hour, for this many hours
-    #[arg(long, value_name = "COUNT", group = "rule")]
-    keep_hourly: Option<usize>,
-    /// Keep the last run of each day (UTC), for this many days
-    #[arg(long, value_name = "COUNT", group = "rule")]
-    keep_daily: Option<usize>,
+    #[command(flatten)]
+    keep: RawKeep,
     /// Print the plan without removing anything
     #[arg(long)]
     dry_run: bool,
+}
+
+#[derive(clap::Args, Debug)]
+#[group(id = "rule", multiple = true)]
+pub(super) struct RawKeep {
+    /// Keep all runs within this period, such as 12h or 7d
+    #[arg(long, value_name = "TIME")]
+    keep: Option<String>,
+    /// Keep this many of the newest runs
+    #[arg(long, value_name = "COUNT")]
+    keep_last: Option<usize>,
+    /// Keep the last run of each hour, for this many hours
+    #[arg(long, value_name = "COUNT")]
+    keep_hourly: Option<usize>,
+    /// Keep the last run of each day (UTC), for this many days
+    #[arg(long, value_name = "COUNT")]
+    keep_daily: Option<usize>,
 }
 
 impl RawList {
@@ -88,6 +95,24 @@ impl RawVerify {
 
 impl RawPrune {
     pub(super) fn check(self) -> Result<(RawTarget, Task), Failure> {
+        let mut retention = self.keep.check()?;
+        retention.now = Some(dunlin_node::system_time());
+        retention.is_dry_run = self.dry_run;
+        Ok((self.target, Task::Prune(retention)))
+    }
+}
+
+impl RawKeep {
+    pub(super) fn is_given(&self) -> bool {
+        self.keep.is_some()
+            || self
+                .keep_last
+                .or(self.keep_hourly)
+                .or(self.keep_daily)
+                .is_some()
+    }
+
+    pub(super) fn check(self) -> Result<Retention, Failure> {
         let mut retention = Retention::default();
         if let Some(time) = &self.keep {
             let wrong = |error| Failure::usage(format!("--keep {error}"));
@@ -96,10 +121,8 @@ impl RawPrune {
         retention.last = self.keep_last.unwrap_or_default();
         retention.hourly = self.keep_hourly.unwrap_or_default();
         retention.daily = self.keep_daily.unwrap_or_default();
-        retention.now = Some(dunlin_node::system_time());
-        retention.is_dry_run = self.dry_run;
         retention.check()?;
-        Ok((self.target, Task::Prune(retention)))
+        Ok(retention)
     }
 }
 

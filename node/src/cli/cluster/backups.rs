@@ -4,10 +4,11 @@ use std::time::Duration;
 
 use dunlin_client::{Client, Keyspace, Level, Millis, Topology};
 use dunlin_membership::abridge;
-use dunlin_protocol::system::{Backups, FailedBackup};
+use dunlin_protocol::system::{Backups, FailedBackup, Schedules};
 use serde_json::{Map, Value, json};
 
 use super::format_lag;
+use crate::cli::backup::schedule;
 use crate::cli::failure::Failure;
 use crate::cli::terminal::output::Output;
 
@@ -19,6 +20,7 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
 pub(super) struct Ages {
     backups: Backups,
     failures: Vec<FailedBackup>,
+    schedules: Schedules,
     now: Millis,
 }
 
@@ -26,15 +28,14 @@ impl Ages {
     /// Asks any replica. No backup is known without an answer, or without the right to ask.
     pub(super) async fn ask(client: &Client, timeout: Duration) -> Self {
         let timeout = timeout.min(ANSWER_TIMEOUT + client.distance() * 4);
-        let read = client.in_keyspace("system").get(Backups::KEY);
-        let found = read
-            .consistency(Level::One)
-            .timeout(timeout)
-            .await
-            .ok()
-            .flatten();
-        let record = found.map(|it| it.value).unwrap_or_default();
+        let read = async |key: &'static [u8]| {
+            let get = client.in_keyspace("system").get(key);
+            let found = get.consistency(Level::One).timeout(timeout).await;
+            found.ok().flatten().map(|it| it.value).unwrap_or_default()
+        };
+        let (record, schedules) = tokio::join!(biased; read(Backups::KEY), read(Schedules::KEY));
         Self {
+            schedules: Schedules::from_bytes(&schedules),
             backups: Backups::from_bytes(&record),
             failures: FailedBackup::list_in(&record),
             now: client.cluster_time().unwrap_or_default(),
@@ -59,6 +60,9 @@ impl Ages {
 
     pub(super) fn print(&self, topology: &Topology, output: &mut Output) -> Result<(), Failure> {
         self.print_ages(topology, output)?;
+        for (target, it) in &self.schedules.0 {
+            schedule::problems(target, it, self.now).try_for_each(|it| output.line(it))?;
+        }
         let failed = self
             .failed(topology)
             .map(|(name, it)| format!("{} ({})", name.escape_debug(), it.code.escape_debug()));
@@ -90,6 +94,9 @@ impl Ages {
             |(name, it)| json!({"keyspace": name, "code": it.code, "began_at_millis": it.began.0}),
         );
         object.insert("failed_backups".to_owned(), failed.collect());
+        let schedules = self.schedules.0.iter();
+        let schedules = schedules.map(|(target, it)| schedule::to_json(target, it, self.now));
+        object.insert("backup_schedules".to_owned(), schedules.collect());
         let shown = object.get_mut("keyspaces").and_then(Value::as_array_mut);
         for (shown, keyspace) in shown.into_iter().flatten().zip(topology.live_keyspaces()) {
             shown["backup_age_millis"] = self.millis(keyspace).into();

@@ -42,6 +42,7 @@ Settings:
   s3.domain          Host name for virtual-hosted buckets
   values.max_bytes   Maximum size of a value, 1MiB to 4GiB
   tls.names          Names to add to every node's certificate
+  tls.revoked        Refused certificates. See `dunlin certificate revoke`
 
 Examples:
   dunlin cluster set redis.databases default,cache

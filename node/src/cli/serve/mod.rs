@@ -66,6 +66,7 @@ pub(crate) fn run(
     }
     let dropped = || spool::stderr().map_or(0, spool::Spool::dropped);
     let daemon = Daemon::new(configs, serve.config.clone()).with_dropped_log_lines(dropped);
+    let daemon = daemon.with_backups(super::backup::scheduler);
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .thread_name("dunlin-node")

@@ -96,7 +96,7 @@ pub(crate) enum Request {
     Ring(crate::cli::cluster::Ring),
     Node(crate::cli::members::Node),
     Region(crate::cli::region::Region),
-    Delegate(crate::cli::access::certificate::Delegate),
+    Certificate(crate::cli::access::certificate::Online),
     Recover(crate::cli::members::Recover),
     Keyspace(crate::cli::admin::keyspace::Keyspace),
     Backup(Backup),
@@ -284,8 +284,8 @@ impl TryFrom<Args> for Command {
                 Some(data) => Task::Verify(crate::cli::admin::verify::Verify { data }),
                 None => Task::Request(Request::Compare(named)),
             },
-            RawTask::Certificate(raw) => match raw.delegate() {
-                Some(delegate) => Task::Request(Request::Delegate(delegate)),
+            RawTask::Certificate(raw) => match raw.online() {
+                Some(task) => Task::Request(Request::Certificate(task)),
                 None => Task::Certificate(raw.try_into()?),
             },
         };

@@ -9,6 +9,7 @@ use dunlin_protocol::forms::trim;
 
 use super::args::{Format, RawCommon};
 use super::command::{Request, Task};
+use crate::cli::access::certificate::Online;
 use crate::cli::access::token::Token;
 use crate::cli::admin::keyspace::Keyspace;
 use crate::cli::cp::Copy;
@@ -58,8 +59,11 @@ fn is_destructive(request: &Request) -> bool {
         | Request::Import(_)
         | Request::Restore(_)
         | Request::Recover(_)
-        | Request::Region(Region::Remove(_) | Region::Failover(_) | Region::Restore(_))
+        | Request::Region(
+            Region::Remove(_) | Region::Failover(_) | Region::Restore(_) | Region::Apply(_),
+        )
         | Request::Token(Token::Revoke { .. })
+        | Request::Certificate(Online::Revoke(_))
         | Request::Node(Node::Leave { .. }) => true,
         Request::Node(Node::Invite(invite)) => invite.gone.is_some(),
         Request::Keyspace(task) => changed_by(task).is_some(),
@@ -135,7 +139,7 @@ fn ignored(typed: &RawCommon, task: &Task) -> Vec<(&'static str, &'static str)> 
             | Request::Upgrade(_)
             | Request::Clock(_)
             | Request::Cluster(_)
-            | Request::Delegate(_),
+            | Request::Certificate(_),
         ) => note(
             has_keyspace,
             "--keyspace",

@@ -5,8 +5,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use dunlin_protocol::KeyspaceId;
-use dunlin_protocol::system::{Backups, FailedBackup};
+use dunlin_protocol::system::{Backups, FailedBackup, Schedule, Schedules};
+use dunlin_protocol::{KeyspaceId, Millis};
 use tokio::time::timeout;
 
 use super::blocking;
@@ -16,15 +16,45 @@ use crate::{Meter, Metrics, NodeMetrics};
 /// How long the disk may hold up the other metrics.
 const READ_TIMEOUT: Duration = Duration::from_secs(1);
 
-pub(super) type Record = (Backups, Vec<FailedBackup>);
+pub(super) type Records = (Option<(Backups, Vec<FailedBackup>)>, Schedules);
 
-pub(super) async fn read(meter: Meter, metrics: &Metrics) -> Option<Record> {
-    let place = metrics.running.as_ref()?.0.backups_at?;
-    let read = blocking(move || meter.backups_and_failures(place));
-    timeout(READ_TIMEOUT, read).await.ok()?
+pub(super) async fn read(meter: Meter, metrics: &Metrics) -> Records {
+    let places = metrics
+        .running
+        .as_ref()
+        .map(|(it, _)| (it.backups_at, it.schedules_at));
+    let (backups, schedules) = places.unwrap_or_default();
+    let read = blocking(move || {
+        let schedules = schedules.map(|it| meter.schedules(it)).unwrap_or_default();
+        (
+            backups.and_then(|it| meter.backups_and_failures(it)),
+            schedules,
+        )
+    });
+    timeout(READ_TIMEOUT, read).await.unwrap_or_default()
 }
 
-pub(super) fn write(page: &mut Page, node: &NodeMetrics, record: Option<&Record>) {
+pub(super) fn write(page: &mut Page, node: &NodeMetrics, (record, schedules): &Records) {
+    let each = |value: fn(&Schedule, Millis) -> f64| {
+        let all = schedules.0.iter();
+        all.map(move |(target, it)| (vec![("target", label(target))], value(it, node.time)))
+    };
+    page.gauges(
+        "dunlin_backup_schedule_age_seconds",
+        "Time since the last complete run of a schedule began, or else since the schedule was made. Reported only by the nodes that run schedules",
+        each(|it, now| it.age(now).as_secs_f64()),
+    );
+    page.gauges(
+        "dunlin_backup_schedule_period_seconds",
+        "Time between the runs of a schedule",
+        each(|it, _| it.period.as_secs_f64()),
+    );
+    page.gauges(
+        "dunlin_backup_schedule_problems",
+        "Nodes that cannot use the target of a schedule, plus 1 if its last run failed",
+        each(|it, _| it.problems().count() as f64),
+    );
+    let record = record.as_ref();
     let backups = record.map(|(backups, _)| backups);
     // An unknown age must set off alerts.
     let seconds = |age: Option<Duration>| age.map_or(f64::INFINITY, |it| it.as_secs_f64());
@@ -58,14 +88,16 @@ pub(super) fn write(page: &mut Page, node: &NodeMetrics, record: Option<&Record>
     let name_of = |id| Some(&node.keyspaces.iter().find(|it| it.0 == id)?.1);
     for failure in record.iter().flat_map(|(_, failures)| failures) {
         let name = failure.present_name(node.time, name_of);
-        // An unknown name is any text that was typed.
-        let name =
-            name.map(|it| it.replace(|it: char| it.is_control() || "\"\\".contains(it), "?"));
-        failed.extend(name.map(|name| (vec![("keyspace", name)], 1.0)));
+        failed.extend(name.map(|name| (vec![("keyspace", label(name))], 1.0)));
     }
     page.gauges(
         "dunlin_backup_failed",
         "1 if the last attempt to back up the keyspace failed, 0 if not",
         failed,
     );
+}
+
+/// Makes any text that was typed safe as the value of a label.
+fn label(text: &str) -> String {
+    text.replace(|it: char| it.is_control() || "\"\\".contains(it), "?")
 }

@@ -36,7 +36,7 @@ pub(super) struct Reader {
 /// What the process shows at one moment.
 #[derive(Debug)]
 struct Shown {
-    nodes: Vec<(NodeId, Metrics, Option<backups::Record>, NodeUsage)>,
+    nodes: Vec<(NodeId, Metrics, backups::Records, NodeUsage)>,
     usage: Usage,
 }
 
@@ -88,7 +88,7 @@ impl Collector for Shown {
                 running::write(page, node, transport);
                 repair::write(page, node);
                 traces::write_tracer(page, &node.tracer);
-                backups::write(page, node, backups.as_ref());
+                backups::write(page, node, backups);
                 running::write_keys(page, node, &metrics.values);
             }
             storage::write(page, &metrics.storage);

@@ -78,6 +78,16 @@ pub(super) fn write(page: &mut Page, node: &NodeMetrics, transport: &TransportMe
         "When the node's certificate expires, in seconds since 1970",
         transport.certificate_end.0 as f64 / 1e3,
     );
+    page.gauges(
+        "dunlin_ca_end_timestamp_seconds",
+        "When the CA or the issuer of the node's certificate expires, in seconds since 1970",
+        node.ca_end.map(|end| (Vec::new(), end.0 as f64 / 1e3)),
+    );
+    page.gauge(
+        "dunlin_suspended_nodes_up",
+        "Live nodes of a region that waits for `dunlin region restore`",
+        node.returned_nodes as f64,
+    );
 }
 
 fn write_auto_remove(page: &mut Page, status: &AutoRemoveStatus) {

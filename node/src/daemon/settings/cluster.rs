@@ -8,7 +8,7 @@ use std::time::Duration;
 use dunlin_client::{Client, Consistency, SettingChange};
 use dunlin_protocol::ClusterSetting::{
     self, MaxValueBytes, RedisConsistency, RedisCrossKey, RedisDatabases, S3Consistency, S3Domain,
-    TlsNames,
+    TlsNames, TlsRevoked,
 };
 use dunlin_protocol::{ClusterId, ClusterSettings, Version};
 use tokio::sync::Notify;
@@ -31,7 +31,7 @@ pub(in crate::daemon) struct Follower<'a> {
     shared: &'a Shared,
     probe: Probe,
     file: ClusterSettings,
-    /// Notified when `tls.names` has changed.
+    /// Notified when `tls.names` or the node's address has changed.
     pub(in crate::daemon) new_names: Notify,
 }
 
@@ -53,9 +53,23 @@ impl<'a> Follower<'a> {
 
     /// Applies each change of the settings.
     pub(in crate::daemon) async fn follow(&self) -> Infallible {
-        let mut known = self.apply();
+        let address = || {
+            Some(
+                self.probe
+                    .topology()?
+                    .member(self.config.id)?
+                    .address
+                    .clone(),
+            )
+        };
+        let (mut known, mut known_address) = (self.apply(), address());
         loop {
             let stored = self.apply();
+            if std::mem::replace(&mut known_address, address())
+                .is_some_and(|it| Some(it) != known_address)
+            {
+                self.new_names.notify_one();
+            }
             for &setting in ClusterSetting::ALL {
                 let (value, file) = (stored.get(setting), self.file.get(setting));
                 if value != known.get(setting) {
@@ -84,6 +98,11 @@ impl<'a> Follower<'a> {
     fn apply(&self) -> ClusterSettings {
         let (version, stored) = self.stored().unzip();
         let stored = stored.unwrap_or_default();
+        let revoked = stored.list(TlsRevoked);
+        self.probe
+            .transport()
+            .iter()
+            .for_each(|it| it.revoke(&revoked));
         let epoch = self.probe.topology().map(|it| it.epoch).unwrap_or_default();
         let mut applied = self
             .shared
@@ -113,6 +132,7 @@ impl<'a> Follower<'a> {
         s3.domain = get(S3Domain).filter(|it| !it.is_empty()).map(str::to_owned);
         self.shared.redis.set(redis);
         self.shared.s3.set(s3);
+        self.shared.revoked.set(revoked);
         stored
     }
 

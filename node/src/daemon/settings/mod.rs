@@ -13,6 +13,7 @@ use dunlin_front::Live;
 use dunlin_protocol::Epoch;
 
 use super::DaemonError;
+use super::backups::Launcher;
 use crate::config::Config;
 use certificates::Public;
 
@@ -21,13 +22,16 @@ pub(super) struct Shared {
     pub(super) redis: Live<dunlin_redis::Config>,
     pub(super) s3: Live<dunlin_s3::Options>,
     pub(super) public: Option<Public>,
+    /// The entries of `tls.revoked`.
+    pub(super) revoked: Live<Vec<String>>,
+    pub(super) backups: Option<Launcher>,
     /// The epoch that the settings are from. A node that lags must not bring older ones back.
     epoch: Mutex<Epoch>,
 }
 
 impl Shared {
     /// Reads the public certificate. Cluster settings are missing until a node adds them.
-    pub(super) fn new(config: &Config) -> Result<Self, DaemonError> {
+    pub(super) fn new(config: &Config, backups: Option<Launcher>) -> Result<Self, DaemonError> {
         let (mut redis, mut s3) = (
             dunlin_redis::Config::default(),
             dunlin_s3::Options::default(),
@@ -45,6 +49,8 @@ impl Shared {
             redis: Live::new(redis),
             s3: Live::new(s3),
             public: config.public_tls.as_ref().map(Public::read).transpose()?,
+            revoked: Live::new(Vec::new()),
+            backups,
             epoch: Mutex::default(),
         })
     }

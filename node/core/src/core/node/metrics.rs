@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use dunlin_protocol::message::{AutoRemoveStatus, Health, RepairStatus};
-use dunlin_protocol::system::Backups;
+use dunlin_protocol::system::{Backups, Schedules};
 use dunlin_protocol::{ClusterId, Epoch, KeyspaceId, Millis, NodeId, Now, PartitionId};
 
 use crate::core::counters::Counters;
@@ -67,6 +67,12 @@ pub struct NodeMetrics {
     pub auto_remove: AutoRemoveStatus,
     /// Where its engine has the record of the backups, if it is a replica of that.
     pub backups_at: Option<(KeyspaceId, PartitionId)>,
+    /// The same for the record of the schedules.
+    pub schedules_at: Option<(KeyspaceId, PartitionId)>,
+    /// When its CA expires, if it knows.
+    pub ca_end: Option<Millis>,
+    /// The number of live nodes in a region whose lost writes wait for an export.
+    pub returned_nodes: usize,
 }
 
 /// What a node knows of another one.
@@ -144,9 +150,11 @@ impl Node {
                 clock_offset: offsets.get(&node).copied(),
             });
         let keyspaces = topology.live_keyspaces();
-        let partition = topology.partition_of(KeyspaceId::SYSTEM, Backups::KEY);
-        let replicas = topology.replicas(KeyspaceId::SYSTEM, partition);
-        let has_backups = replicas.is_some_and(|it| it.nodes().any(|node| node == self.id));
+        let returned = topology.members.iter().filter(|it| {
+            (it.id == self.id || self.peers.is_alive(it.id))
+                && topology.unexported(&it.region).is_some()
+        });
+        let certificates = &self.machines.jobs.topology.own_settings.certificates;
         NodeMetrics {
             node: self.id,
             cluster: topology.cluster,
@@ -174,8 +182,19 @@ impl Node {
             slow_steps: self.delays.slow_steps,
             repair: self.repair_status(now),
             auto_remove: self.auto_remove_status(now),
-            backups_at: has_backups
-                .then(|| (self.stored(KeyspaceId::SYSTEM, partition), partition)),
+            backups_at: self.place_of_record(Backups::KEY),
+            schedules_at: self.place_of_record(Schedules::KEY),
+            ca_end: certificates.get("ca").copied(),
+            returned_nodes: returned.count(),
         }
+    }
+
+    /// Returns where the engine has a record of `system`, if the node is a replica of it.
+    pub fn place_of_record(&self, key: &[u8]) -> Option<(KeyspaceId, PartitionId)> {
+        let topology = self.gossip.placement().topology();
+        let partition = topology.partition_of(KeyspaceId::SYSTEM, key);
+        let mut replicas = topology.replicas(KeyspaceId::SYSTEM, partition)?.nodes();
+        (replicas.any(|node| node == self.id))
+            .then(|| (self.stored(KeyspaceId::SYSTEM, partition), partition))
     }
 }

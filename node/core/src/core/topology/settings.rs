@@ -38,6 +38,15 @@ pub(super) fn apply(
         );
         return Err(Outcome::because(Status::PreconditionFailed, why));
     }
+    // Of two concurrent revocations, the second must not undo the first.
+    let [old, new] =
+        [&present.extension, &next].map(|it| it.settings.list(ClusterSetting::TlsRevoked));
+    if let Some(entry) = old.iter().find(|it| !new.contains(it) && !change.is_forced) {
+        let why = format!(
+            "`{entry}` would be valid again: for that, use `dunlin certificate revoke --undo`"
+        );
+        return Err(Outcome::because(Status::PreconditionFailed, why));
+    }
     let is_changed = next != present.extension;
     Ok(is_changed.then(|| next.extend(extending::in_next_epoch(&present.topology))))
 }

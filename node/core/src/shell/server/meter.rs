@@ -6,7 +6,8 @@ use std::sync::Arc;
 use std::task::Poll;
 use std::time::Duration;
 
-use dunlin_protocol::system::{Backups, FailedBackup};
+use bytes::Bytes;
+use dunlin_protocol::system::{Backups, FailedBackup, Schedules};
 use dunlin_protocol::{KeyspaceId, PartitionId};
 use dunlin_storage::{Engine, KeyRef, Stats};
 use tokio::sync::{mpsc, oneshot};
@@ -80,17 +81,28 @@ impl Meter {
     /// Like [`backups`](Self::backups), with the keyspaces whose last backup has failed.
     pub fn backups_and_failures(
         &self,
-        (keyspace, partition): (KeyspaceId, PartitionId),
+        place: (KeyspaceId, PartitionId),
     ) -> Option<(Backups, Vec<FailedBackup>)> {
-        let key = Backups::KEY;
+        let record = &self.record(place, Backups::KEY)?;
+        Some((Backups::from_bytes(record), FailedBackup::list_in(record)))
+    }
+
+    /// Like [`backups`](Self::backups), for the schedules.
+    pub fn schedules(&self, place: (KeyspaceId, PartitionId)) -> Schedules {
+        Schedules::from_bytes(&self.record(place, Schedules::KEY).unwrap_or_default())
+    }
+
+    fn record(
+        &self,
+        (keyspace, partition): (KeyspaceId, PartitionId),
+        key: &[u8],
+    ) -> Option<Bytes> {
         let read = self.engine.get(KeyRef {
             partition,
             keyspace,
             key,
         });
-        let stored = read.ok()?.1?;
-        let record = stored.content.bytes()?;
-        Some((Backups::from_bytes(record), FailedBackup::list_in(record)))
+        read.ok()?.1?.content.bytes().cloned()
     }
 }
 

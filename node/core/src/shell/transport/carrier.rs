@@ -75,6 +75,8 @@ pub(super) struct Shared {
     pub(super) dial_config: RefCell<quinn::ClientConfig>,
     /// The certificates for new connections.
     pub(super) tls: RefCell<NodeTls>,
+    /// The entries of `tls.revoked`.
+    revoked: RefCell<Vec<String>>,
     pub(super) is_draining: Cell<bool>,
     /// The cluster's version, which every peer must have.
     pub(super) oldest_peer: Cell<Version>,
@@ -110,6 +112,7 @@ impl Transport {
             settings,
             dial_config: RefCell::new(dial_config),
             tls: RefCell::new(tls.clone()),
+            revoked: RefCell::default(),
             is_draining: Cell::new(false),
             oldest_peer: Cell::new(Version::OLDEST),
             table: RefCell::default(),
@@ -238,6 +241,16 @@ impl Transport {
         Ok(())
     }
 
+    /// Refuses the clients that these entries of `tls.revoked` name, and closes their connections.
+    pub fn revoke(&self, entries: &[String]) {
+        if *self.shared.revoked.borrow() != entries {
+            self.shared.revoked.replace(entries.to_vec());
+            for connection in self.shared.limits.connections() {
+                self.shared.keeps(&connection);
+            }
+        }
+    }
+
     /// Returns what is worth watching.
     pub fn metrics(&self) -> TransportMetrics {
         TransportMetrics {
@@ -339,9 +352,17 @@ impl Shared {
         }
     }
 
-    /// Returns whether the present CA knows the certificate of a client. If not, closes the
-    /// connection.
+    /// Returns whether the present CA knows the certificate of a client, and it is not revoked. If
+    /// not, closes the connection.
     pub(super) fn keeps(&self, connection: &quinn::Connection) -> bool {
+        if super::tls::is_revoked(connection, &self.revoked.borrow()) {
+            close(
+                connection,
+                Status::Unauthenticated,
+                "the certificate was revoked",
+            );
+            return false;
+        }
         let is_known = self.tls.borrow().knows(connection);
         if !is_known {
             close(connection, Status::Unauthenticated, UNTRUSTED);

@@ -27,9 +27,11 @@ use rustls::server::danger::ClientCertVerifier;
 use rustls::server::{NoServerSessionStorage, ParsedCertificate, WebPkiClientVerifier};
 use rustls::{CipherSuite, RootCertStore, version};
 
+#[cfg(feature = "admin")]
+pub(crate) use authority::bare_host;
 pub use authority::{AUTHORITY_DAYS, CERTIFICATE_DAYS, CertifiedKey, ClusterCa};
 pub use expiry::Expiry;
-pub use fields::hosts_of;
+pub use fields::{hosts_of, of_first as fields_of};
 pub use key::{draw_key, fitting_key, public_key};
 
 /// ALPN name of the protocol between clients and nodes.
@@ -232,6 +234,13 @@ pub(super) fn rights_of(connection: &quinn::Connection) -> Rights {
 /// Returns the common name in the certificate on the other side of the connection.
 pub(super) fn name_of(connection: &quinn::Connection) -> String {
     shown(connection).map_or(String::new(), |own| name_in(&own))
+}
+
+/// Returns whether the entries of `tls.revoked` name the certificate on the other side.
+pub(super) fn is_revoked(connection: &quinn::Connection, entries: &[String]) -> bool {
+    let is_named =
+        |own: CertificateDer<'_>| fields::of_der(&own).is_ok_and(|it| it.is_revoked(entries));
+    !entries.is_empty() && shown(connection).is_some_and(is_named)
 }
 
 /// Returns the common name in a certificate in DER.

@@ -326,7 +326,7 @@ impl ClusterCa {
 }
 
 /// Returns a host as certificates name it: without brackets, a port or a final dot.
-fn bare_host(written: &str) -> String {
+pub(crate) fn bare_host(written: &str) -> String {
     let written = written.trim();
     let host = match written.rsplit_once(':') {
         Some((host, port)) if ip_of(written).is_none() && port.parse::<u16>().is_ok() => host,

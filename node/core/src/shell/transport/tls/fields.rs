@@ -11,7 +11,7 @@ pub(super) fn of_der(certificate: &[u8]) -> Result<Fields, TlsError> {
 }
 
 /// Reads the first certificate in a PEM text.
-pub(super) fn of_first(chain_pem: &str) -> Result<Fields, TlsError> {
+pub fn of_first(chain_pem: &str) -> Result<Fields, TlsError> {
     let chain = certificates(chain_pem, "certificate")?;
     of_der(chain.first().ok_or(TlsError::NoCertificate)?)
 }

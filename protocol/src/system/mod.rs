@@ -1,10 +1,13 @@
 //! The records of the keyspace `system` that cluster admins write. Only nodes write others.
 
+mod schedules;
+
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+pub use self::schedules::{Attempt, Schedule, Schedules};
 use crate::id::KeyspaceId;
 use crate::time::{Millis, Times};
 
@@ -26,7 +29,7 @@ pub const CORS: &[u8] = b"\xff\xf8\xfc\xf5\xfe\xf9\xf7\xfb\xf6\xfd\xfa\xf5\xf8\x
 /// Whether clients may write the record with this key. Internal keys hold Redis scripts.
 pub fn is_writable(key: &[u8]) -> bool {
     WRITABLE.contains(&key)
-        || [Backups::KEY, RESTORES, S3_SEED].contains(&key)
+        || [Backups::KEY, Schedules::KEY, RESTORES, S3_SEED].contains(&key)
         || key.starts_with(crate::Key::INTERNAL)
 }
 
