@@ -7,6 +7,7 @@ use bytes::Bytes;
 use dunlin_client::{Client, NodeId, boxed, join_all, retry};
 use dunlin_protocol::message::{PageEntry, RegionChange, ReplicaPage, Unit};
 use dunlin_protocol::register::{RecordView, View};
+use dunlin_protocol::transaction::decided_by;
 use dunlin_protocol::{
     ChunkKey, Condition, Consistency, Content, Epoch, Key, Keyspace, Level, Manifest, Millis,
     PartitionId, RecordHead, Stamp, Topology,
@@ -46,6 +47,9 @@ pub struct LostWrite {
     pub needs_review: bool,
     /// What holds until the cluster writes the key again. Empty if the write needs review.
     pub conditions: Vec<Condition>,
+    /// Whether it may be part of a transaction. Transactions make their keys serial, but leave no
+    /// trace of their own.
+    pub is_serial: bool,
 }
 
 /// Lists the lost writes of one keyspace, by merging the pages of all nodes.
@@ -58,6 +62,8 @@ pub struct LostWrites<'a> {
     pages: BTreeMap<NodeId, (VecDeque<PageEntry>, bool)>,
     /// The last key that was compared.
     after: Option<(PartitionId, Key)>,
+    /// Whether a transaction was in progress in the region. Some of its writes may be missing.
+    pub has_open_transaction: bool,
 }
 
 impl Abandoned {
@@ -96,6 +102,7 @@ impl Abandoned {
                 .map(|it| (*it, Default::default()))
                 .collect(),
             after: None,
+            has_open_transaction: false,
         }
     }
 
@@ -134,7 +141,11 @@ impl LostWrites<'_> {
                 .values_mut()
                 .filter(|it| it.0.front().is_some_and(|it| it.key == least.1));
             let views = holders.filter_map(|it| it.0.pop_front()).map(|it| it.view);
-            keys.push((least.1.clone(), views.collect()));
+            let views = Vec::from_iter(views);
+            self.has_open_transaction |= latest(&views).iter().any(|it| it.head.is_claimed());
+            if decided_by(least.1.as_bytes()).is_none() {
+                keys.push((least.1.clone(), views));
+            }
             self.after = Some(least);
         }
         if keys.is_empty() && self.pages.values().all(|it| it.1) {
@@ -150,6 +161,19 @@ impl LostWrites<'_> {
     /// The number of partitions that are done.
     pub fn progress(&self) -> u64 {
         self.after.as_ref().map_or(0, |it| it.0.0.into())
+    }
+
+    /// Returns whether the region has all of a write's value.
+    pub async fn is_readable(&self, write: &LostWrite) -> Result<bool, AdminError> {
+        let Some(manifest) = write.content.manifest() else {
+            return Ok(true);
+        };
+        for index in 0..manifest.chunk_count() {
+            if self.chunk(&write.key, manifest, index).await?.is_none() {
+                return Ok(false);
+            }
+        }
+        Ok(true)
     }
 
     /// Reads a chunk of a large value from any node. Returns `None` if no node has a good copy.
@@ -245,15 +269,8 @@ impl LostWrites<'_> {
     }
 }
 
-/// Returns the newest record in a key's views and the proposals above it, unless the cluster has
-/// them. The pair is the cluster's version, and whether it has a value.
-fn lost(
-    key: &Key,
-    views: &[View],
-    (current, is_live): (Stamp, bool),
-    failed_at: Millis,
-    now: Millis,
-) -> Vec<LostWrite> {
+/// Returns the newest record in a key's views, and the proposals above it.
+fn latest(views: &[View]) -> Vec<&RecordView> {
     let Some(top) = views
         .iter()
         .max_by_key(|it| (it.ballot, it.record.head.stamp))
@@ -269,6 +286,19 @@ fn lost(
     pending.sort_by_key(|it| it.ballot);
     let mut records = vec![&top.record];
     records.extend(pending.iter().map(|it| &it.record));
+    records
+}
+
+/// Returns those of the [`latest`] records that the cluster lacks. The pair is the cluster's
+/// version, and whether it has a value.
+fn lost(
+    key: &Key,
+    views: &[View],
+    (current, is_live): (Stamp, bool),
+    failed_at: Millis,
+    now: Millis,
+) -> Vec<LostWrite> {
+    let mut records = latest(views);
     records.dedup_by_key(|it| it.head.version);
     let known = records.iter().rposition(|it| it.head.version == current);
     // The cluster may have had the write, deleted it, and collected the tombstone.
@@ -291,6 +321,7 @@ fn lost(
                 .filter(|_| it.head.is_live(now))
                 .unwrap_or(Content::Tombstone),
             needs_review,
+            is_serial: views.iter().any(View::is_serial),
             conditions: conditions.filter(|_| !needs_review).collect(),
         })
     };

@@ -18,6 +18,7 @@ pub mod loss;
 pub mod members;
 mod obstacles;
 mod plan;
+pub mod reapply;
 mod record;
 pub mod recovery;
 pub mod region_loss;

@@ -1,6 +1,8 @@
 //! `dunlin region`: shows, fails over, restores and removes regions.
 
+mod apply;
 mod failover;
+mod files;
 mod list;
 mod removal;
 mod restore;
@@ -21,6 +23,7 @@ Examples:
   dunlin region failover eu --dry-run Report what a failover would do
   dunlin region failover eu --to us --accept-loss --region-is-stopped
   dunlin region restore eu --out lost-writes
+  dunlin region apply lost-writes/failover-7-1
   dunlin region remove us-west-1      Report what would be lost
   dunlin region remove us-west-1 --accept-loss")]
 pub(crate) struct RawRegion {
@@ -59,6 +62,13 @@ Columns:
     /// machine. Then the region copies the current data, and gets its homes back. If the command is
     /// interrupted, run it again.
     Restore(restore::Restore),
+    /// Apply the lost writes that a restore has exported
+    ///
+    /// A write is applied only if nobody has changed its key since the failover, and makes the key
+    /// serial. Any write to a serial key may be part of a transaction, so in each keyspace all of
+    /// them are applied, or none. The command prints its plan first. It lists what it has left out
+    /// in KEYSPACE/not-applied.jsonl, and then exits with 4.
+    Apply(apply::Apply),
     /// Remove a permanently lost region
     ///
     /// Without --accept-loss, the command only reports what each keyspace may lose. Do not remove a
@@ -81,6 +91,7 @@ pub(crate) async fn run(common: &Common, task: Region, output: &mut Output) -> R
         Region::List => list::run(common, client, output).await,
         Region::Failover(task) => Box::pin(failover::run(common, client, task, output)).await,
         Region::Restore(task) => Box::pin(restore::run(common, client, task, output)).await,
+        Region::Apply(task) => Box::pin(apply::run(common, client, task, output)).await,
         Region::Remove(remove) => Box::pin(removal::run(common, client, remove, output)).await,
     })
     .await

@@ -2,20 +2,16 @@
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
-use std::fs::File;
-use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
-use base64::Engine;
-use base64::prelude::BASE64_STANDARD;
 use dunlin_client::{Client, NodeId};
-use dunlin_durable::{Draft, Kind};
-use dunlin_exchange::{Expiry, Format, Row, Writer};
-use dunlin_node::admin::abandoned::{Abandoned, LostWrite, LostWrites};
-use dunlin_protocol::forms::unquote;
-use dunlin_protocol::{Condition, Content, Status};
+use dunlin_durable::Kind;
+use dunlin_node::admin::abandoned::Abandoned;
+use dunlin_protocol::forms::{printable, unquote};
+use dunlin_protocol::{Content, Status};
 use serde_json::json;
 
+use super::files::{DELETES, PUTS, SUMMARY, Sink, Summary, cannot};
 use crate::cli::failure::Failure;
 use crate::cli::members::waiting::wait;
 use crate::cli::syntax::command::Common;
@@ -24,9 +20,9 @@ use crate::cli::terminal::progress::Progress;
 
 #[derive(clap::Args, Debug)]
 #[command(after_help = "\
-Files:
-  KEYSPACE/puts.jsonl      Lost values, for `dunlin import`
-  KEYSPACE/deletes.jsonl   Lost deletes, for `dunlin batch`
+Files, for `dunlin region apply`:
+  KEYSPACE/puts.jsonl      Lost values, in the format of `dunlin import`
+  KEYSPACE/deletes.jsonl   Lost deletes, in the format of `dunlin batch`
   KEYSPACE/review-*.jsonl  The same for keys that the cluster has written
                            since, or that had a write in flight")]
 pub(crate) struct Restore {
@@ -56,7 +52,7 @@ pub(super) async fn run(
     output: &mut Output,
 ) -> Result<(), Failure> {
     let (name, mut files) = (unquote(&task.name), Files::new());
-    let mut state = "is not suspended";
+    let (mut state, mut folder) = ("is not suspended", None);
     if let Some(mut region) = Abandoned::find(client, name).await? {
         if let Some(node) = task
             .without_node
@@ -71,7 +67,7 @@ pub(super) async fn run(
         let progress = Progress::new(common.json, "partitions");
         let exported = tokio::select! {
             biased;
-            exported = export(client, &region, &task.out, &progress) => exported,
+            exported = export(client, &region, &task, &progress) => exported,
             () = common.interrupted() => Err(Failure::local("interrupted")),
         };
         progress.finish();
@@ -91,13 +87,15 @@ pub(super) async fn run(
                 task.without_node
             ));
         }
-        if !files.is_empty() {
-            say(
-                "note: puts.jsonl and deletes.jsonl have conditions, so they spare keys that change or expire from now on, but make their keys serial. The review files, and `import --ignore-conditions`, overwrite",
-            );
-            say(
-                "note: the files do not keep a transaction together: if a keyspace has transactions, review all its files before you apply any",
-            );
+        folder = files
+            .keys()
+            .next()
+            .and_then(|it| Some(it.parent()?.parent()?.to_string_lossy().into_owned()));
+        if let Some(folder) = &folder {
+            say(&format!(
+                "note: to apply them, run `dunlin region apply {}`. `import` and `batch` also read the files, but may split a transaction",
+                shlex::try_quote(folder).unwrap_or(folder.into())
+            ));
         } else if task.without_node.is_empty() && !output.is_json() {
             say("the region has no write that the cluster lacks");
         }
@@ -123,7 +121,11 @@ pub(super) async fn run(
     let listed = files
         .iter()
         .map(|(path, count)| json!({ "path": path.to_string_lossy(), "writes": count }));
-    let facts = [("region", name.into()), ("files", listed.collect())];
+    let facts = [
+        ("region", name.into()),
+        ("files", listed.collect()),
+        ("folder", folder.into()),
+    ];
     output.result(&format!("the region {name:?} {state}"), facts)
 }
 
@@ -131,9 +133,10 @@ pub(super) async fn run(
 async fn export(
     client: &Client,
     region: &Abandoned,
-    out: &Path,
+    task: &Restore,
     progress: &Progress,
 ) -> Result<Files, Failure> {
+    let out: &Path = &task.out;
     let cannot = |error| cannot(out, &error);
     let out = std::path::absolute(out).map_err(cannot)?;
     let mut runs = (1..=u32::MAX).map(|run| out.join(format!("failover-{}-{run}", region.epoch)));
@@ -143,15 +146,38 @@ async fn export(
     for (done, keyspace) in (0..).zip(region.keyspaces()) {
         let (mut writes, mut open) = (region.writes(client, keyspace), BTreeMap::new());
         let folder = run.join(&keyspace.name);
+        let mut summary = Summary {
+            cluster: client.topology().cluster.to_string(),
+            keyspace_id: keyspace.id,
+            review_writes: 0,
+            incomplete: task
+                .without_node
+                .first()
+                .map(|it| format!("the export lacks node {it}")),
+            serial_keys_base64: Default::default(),
+        };
         while let Some(batch) = writes.next().await? {
             for write in batch {
+                if !writes.is_readable(&write).await? {
+                    let why = format!(
+                        "no node of the region has all chunks of the key {}",
+                        write.key
+                    );
+                    progress.note(&printable(&format!(
+                        "warning: {why} in `{}`, so that write is lost",
+                        keyspace.name
+                    )));
+                    summary.incomplete = write.is_serial.then_some(why).or(summary.incomplete);
+                    continue;
+                }
+                summary.add(&write);
                 let review = if write.needs_review { "review-" } else { "" };
                 let kind = if write.content == Content::Tombstone {
-                    "deletes"
+                    DELETES
                 } else {
-                    "puts"
+                    PUTS
                 };
-                let path = folder.join(format!("{review}{kind}.jsonl"));
+                let path = folder.join(format!("{review}{kind}"));
                 let sink = match open.entry(path.clone()) {
                     Entry::Occupied(it) => it.into_mut(),
                     Entry::Vacant(it) => it.insert(Sink::open(&folder, &path).map_err(cannot)?),
@@ -161,88 +187,21 @@ async fn export(
             }
             progress.set(done * each + writes.progress(), all, keyspace.name.clone());
         }
+        if open.is_empty() {
+            continue;
+        }
         open.into_values()
             .try_for_each(Sink::commit)
             .map_err(cannot)?;
+        if writes.has_open_transaction {
+            summary.incomplete = Some("a transaction was in progress in the region".to_owned());
+        }
+        dunlin_durable::write(
+            &folder.join(SUMMARY),
+            json!(summary).to_string(),
+            Kind::New(0o600),
+        )
+        .map_err(cannot)?;
     }
     Ok(files)
-}
-
-fn cannot(path: &Path, error: &io::Error) -> Failure {
-    Failure::local(format!(
-        "cannot write to {}: {error}. Choose another --out",
-        path.display()
-    ))
-}
-
-/// A file of either puts or deletes.
-struct Sink {
-    draft: Draft,
-    puts: Writer<File>,
-    deletes: io::BufWriter<File>,
-}
-
-impl Sink {
-    fn open(folder: &Path, path: &Path) -> io::Result<Self> {
-        dunlin_durable::create_folders(folder, 0o700)?;
-        let draft = Draft::open(path, Kind::New(0o600))?;
-        Ok(Self {
-            puts: Writer::new(draft.writer()?, Format::JsonLines, false),
-            deletes: io::BufWriter::new(draft.writer()?),
-            draft,
-        })
-    }
-
-    async fn add(
-        &mut self,
-        write: &LostWrite,
-        source: &LostWrites<'_>,
-        path: &Path,
-    ) -> Result<(), Failure> {
-        let (
-            LostWrite {
-                key, head, content, ..
-            },
-            cannot,
-        ) = (write, |error| cannot(path, &error));
-        let Some(attributes) = content.attributes() else {
-            let mut line = match str::from_utf8(key.as_bytes()) {
-                Ok(key) => json!({ "op": "delete", "key": key }),
-                Err(_) => {
-                    json!({ "op": "delete", "key_base64": BASE64_STANDARD.encode(key.as_bytes()) })
-                }
-            };
-            // The key has a value, or its lost delete would not matter.
-            if let [Condition::Version(version)] = write.conditions[..] {
-                line["if_version"] = version.to_string().into();
-            }
-            return writeln!(self.deletes, "{line}").map_err(cannot);
-        };
-        let mut row = Row::new(key.clone(), content.bytes().cloned().unwrap_or_default());
-        (row.value_len, row.version) = (content.full_len(), Some(head.version));
-        (row.attributes, row.expiry) = (attributes.clone(), Expiry::of_time(head.expires_at));
-        row.conditions.clone_from(&write.conditions);
-        let Some(manifest) = content.manifest() else {
-            return self.puts.row(&row).map_err(cannot);
-        };
-        for index in 0..manifest.chunk_count() {
-            row.value = source.chunk(key, manifest, index).await?.ok_or_else(|| {
-                let why = format!("no node of the region has chunk {index} of the key {key}: omit its replicas with --without-node");
-                Failure::new(Status::Corruption, why)
-            })?;
-            let written = if index == 0 {
-                self.puts.row(&row)
-            } else {
-                self.puts.part(&row.value)
-            };
-            written.map_err(cannot)?;
-        }
-        Ok(())
-    }
-
-    fn commit(mut self) -> io::Result<()> {
-        self.deletes.flush()?;
-        self.puts.finish()?;
-        self.draft.commit()
-    }
 }
