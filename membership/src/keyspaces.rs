@@ -416,7 +416,8 @@ pub fn check_size(present: &Topology, next: &Extended, len: usize) -> Result<(),
     let grows = after.0 > before.0 || after.1 > before.1;
     let placements = after.0 * present.partitioning.count() as usize;
     let is_tight = len > MAX_TOPOLOGY_BYTES / 2 || placements > MAX_PLACEMENTS / 2;
-    if len <= MAX_TOPOLOGY_BYTES && !(grows && is_tight) {
+    let has_reserve = !dunlin_protocol::Canary::TopologyHasNoRoom.is_planted();
+    if len <= MAX_TOPOLOGY_BYTES && !(grows && is_tight && has_reserve) {
         Ok(())
     } else if next.extension.version < Version::PACKING {
         Err(ChangeError::NeedsPacking)

@@ -87,10 +87,12 @@ pub fn encode_extended(topology: &Topology, extension: &Extension) -> Bytes {
     // A placement takes about 13 bytes, and a keyspace about 150.
     let placements = topology.assignments.len() * topology.partitioning.count() as usize;
     let is_large = 13 * placements + 150 * topology.keyspaces.len() > PACKED_FROM;
-    (is_large && extension.version >= Version::PACKING)
-        .then(|| pack(topology, extension.version, plain))
-        .flatten()
-        .unwrap_or_else(|| plain(topology))
+    (is_large
+        && extension.version >= Version::PACKING
+        && !dunlin_protocol::Canary::TopologyHasNoRoom.is_planted())
+    .then(|| pack(topology, extension.version, plain))
+    .flatten()
+    .unwrap_or_else(|| plain(topology))
 }
 
 /// Encodes a whole topology without packing it. The extension is one more field, which version 1

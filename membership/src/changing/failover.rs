@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use dunlin_protocol::message::RegionChange;
 use dunlin_protocol::{
-    Change, Epoch, Failover, KeyspaceId, Millis, RegionOutage, Replicas, Serial, Topology,
+    Canary, Change, Epoch, Failover, KeyspaceId, Millis, RegionOutage, Replicas, Serial, Topology,
 };
 
 use super::{ChangeError, follow, retarget};
@@ -38,7 +38,8 @@ fn fail_over(
         )));
     }
     let members = next.members.iter().filter(|it| it.region == region);
-    let gone = Vec::from_iter(members.map(|it| it.id));
+    let leaving = Vec::from_iter(members.clone().filter(|it| it.is_leaving).map(|it| it.id));
+    let (gone, mut needed) = (Vec::from_iter(members.map(|it| it.id)), BTreeSet::new());
     for place in BTreeSet::from_iter(next.live_keyspaces().map(|it| it.assignment)) {
         let outage = next.outage(&next.assignments[usize::from(place)], region);
         if !outage.needs_failover() {
@@ -76,8 +77,22 @@ fn fail_over(
         }
         rule.failover = Some(failover);
         for replicas in &mut assignment.partitions {
+            if outage == RegionOutage::LossyFailover
+                && !replicas.meets_every_quorum(|it| !leaving.contains(&it))
+            {
+                needed.extend(
+                    replicas
+                        .voters()
+                        .map(|it| it.node)
+                        .filter(|it| leaving.contains(it)),
+                );
+            }
             replicas.give_up(next.epoch, &gone);
         }
+    }
+    // Without replicas they would be removed at once, and take unexported writes with them.
+    for member in next.members.iter_mut().filter(|it| needed.contains(&it.id)) {
+        member.is_leaving = false;
     }
     retarget(next)
 }
@@ -153,7 +168,9 @@ pub(super) fn forget_watermarks(next: &mut Topology, loses: impl Fn(usize, &Repl
     for (place, assignment) in next.assignments.iter_mut().enumerate() {
         let mut copying = assignment.partitions.iter().filter(|it| it.new.is_some());
         if let Some(failover) = &mut assignment.replication.failover
-            && (failover.awaits_export() || copying.any(|it| loses(place, it)))
+            && (failover.awaits_export()
+                || !Canary::RestoreForgetsOldCopy.is_planted()
+                    && copying.any(|it| loses(place, it)))
         {
             (failover.complete, failover.epoch) = (Millis::NONE, next.epoch);
         }

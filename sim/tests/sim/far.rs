@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use dunlin_client::{KeyspaceSettings, Level, NodeId, RegionSettings};
+use dunlin_client::{KeyPrefix, KeyspaceSettings, Level, NodeId, RegionSettings, Setting};
 use dunlin_node_core::admin::region_loss::RegionLoss;
 use dunlin_sim::{Cluster, Fault, Noise};
 
@@ -201,6 +201,43 @@ fn removing_a_region_takes_no_round_trip_for_each_keyspace() {
             );
             assert!(near.in_keyspace(&name).get("k").await?.is_some());
         }
+        Ok(())
+    });
+}
+
+#[test]
+#[ignore = "long"]
+fn catch_up_gets_past_appends_in_the_middle_of_a_partition() {
+    let (near, far) = ("ap-southeast-1", "sa-east-1");
+    let cluster = Cluster::new(3).regions([near, near, far]).seeds(0..1);
+    cluster.run(async |net| {
+        let client = net.client_in(near).await?;
+        let by_prefix = Setting::PartitionBy(KeyPrefix::new('/', 1)?);
+        client
+            .create_keyspace("log", &[by_prefix, Setting::Replicas(3)])
+            .await?;
+        let log = client.in_keyspace("log");
+        net.crash(3);
+        let appender = log.clone();
+        let appends = tokio::task::spawn_local(async move {
+            let mut ticks = tokio::time::interval(Duration::from_millis(100));
+            for batch in 0..600 {
+                ticks.tick().await;
+                let put = |it| appender.put(format!("a/m{batch:04}-{it:03}"), "");
+                appender.write_many((0..120).map(put)).await;
+            }
+        });
+        log.put("a/z", "missed").await?;
+        net.sleep(Duration::from_secs(5)).await;
+        net.restart(3);
+        while !net
+            .files(3)
+            .iter()
+            .any(|it| it.1.windows(6).any(|it| it == b"missed"))
+        {
+            net.sleep(Duration::from_secs(1)).await;
+        }
+        assert!(!appends.is_finished(), "it took until {:?}", net.elapsed());
         Ok(())
     });
 }

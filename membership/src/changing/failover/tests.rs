@@ -269,3 +269,20 @@ fn a_restore_that_loses_its_sources_needs_another_export() {
     let restored = made(bring_back(&stranded, stranded.epoch));
     assert_eq!(of(&restored, "home").replication.failover, None);
 }
+
+#[test]
+fn leaving_nodes_stay_for_the_export_if_a_quorum_may_be_among_them() {
+    let one = made(next_topology(&cluster(), &Change::Leave(NodeId(1))));
+    let two = made(next_topology(&one, &Change::Leave(NodeId(2))));
+    let stay = |at: &Topology| {
+        let failed = made(fail(at, RegionOutage::LossyFailover));
+        Vec::from_iter(
+            failed
+                .staying()
+                .filter(|it| it.region == "eu")
+                .map(|it| it.id.0),
+        )
+    };
+    assert_eq!(stay(&two), [1, 2, 3]);
+    assert_eq!(stay(&one), [2, 3]);
+}

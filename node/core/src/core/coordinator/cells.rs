@@ -53,6 +53,10 @@ pub(super) fn check(keyspace: &Keyspace, key: &Key, len: usize) -> Result<(), Ou
     };
     Err(Outcome::because(
         status,
-        format!("`{}` is a merging keyspace, and {why}", keyspace.name),
+        format!(
+            "`{}` {} {why}",
+            keyspace.name,
+            dunlin_protocol::phrase::IS_MERGING
+        ),
     ))
 }

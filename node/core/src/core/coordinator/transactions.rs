@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use dunlin_membership::Placement;
 use dunlin_paxos::{Transaction, TransactionEffect as Effect};
+use dunlin_protocol::phrase::HELD;
 use dunlin_protocol::transaction::{self, Item, Step};
 use dunlin_protocol::{
     Action, Hold, Key, KeyspaceId, Level, Millis, Mutation, OpId, Operation, Outcome,
@@ -22,7 +23,6 @@ const LINGER: Duration = Duration::from_secs(5);
 const FIRST_BACKOFF: Duration = Duration::from_millis(20);
 /// How often a transaction looks whether a hold has ended.
 const WHILE_HELD: Duration = Duration::from_millis(50);
-const HELD: &str = "a backup holds transactions back, for at most 30 seconds";
 
 /// A key, and the try that has claimed it.
 type Claim = (KeyspaceId, Key, OpId);

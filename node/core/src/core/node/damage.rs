@@ -24,9 +24,13 @@ impl Node {
         self.healing
             .fall_back(&stranded, &self.gossip, &self.replica);
         let free_bytes = self.disk_space.map(|it| it.free_bytes);
-        let damaged = self
-            .healing
-            .step(now.tick, free_bytes, &mut self.gossip, &mut self.replica);
+        let damaged = self.healing.step(
+            now.tick,
+            free_bytes,
+            &|it| self.peers.is_alive(it),
+            &mut self.gossip,
+            &mut self.replica,
+        );
         self.gossip
             .topologies
             .search_leftovers(&self.replica.store.engine);

@@ -45,9 +45,16 @@ pub(super) fn is_superseded(unit: Unit, me: NodeId, topology: &Topology) -> bool
 }
 
 impl Fallbacks {
-    /// Whether forgotten data have to stay. On a full disk the copy needs their space. What a
-    /// failover has abandoned stays in any case, until it is exported.
-    pub(super) fn keeps(&self, pair: Pair, me: NodeId, topology: &Topology, is_full: bool) -> bool {
+    /// Whether forgotten data have to stay. On a full disk the copy needs their space, and gets
+    /// it if all its sources are alive. What a failover has abandoned stays until it is exported.
+    pub(super) fn keeps(
+        &self,
+        pair: Pair,
+        me: NodeId,
+        topology: &Topology,
+        is_full: bool,
+        is_alive: &dyn Fn(NodeId) -> bool,
+    ) -> bool {
         let Unit {
             keyspace,
             partition,
@@ -63,7 +70,9 @@ impl Fallbacks {
         let is_abandoned = topology
             .unexported_of(keyspace)
             .is_some_and(|it| topology.is_in(me, &it.region));
-        is_abandoned || self.wanted.contains(&pair) || is_copying && !is_full
+        let has_sources =
+            || replicas.is_some_and(|it| it.voters().all(|it| it.node == me || is_alive(it.node)));
+        is_abandoned || self.wanted.contains(&pair) || is_copying && !(is_full && has_sources())
     }
 
     /// Has these fallbacks restored, unless they were before.

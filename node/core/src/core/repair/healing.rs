@@ -119,6 +119,7 @@ impl Healing {
         &mut self,
         now: Tick,
         free_bytes: Option<u64>,
+        is_alive: &dyn Fn(NodeId) -> bool,
         gossip: &mut Gossip,
         replica: &mut Replica,
     ) -> Vec<Moving> {
@@ -145,7 +146,10 @@ impl Healing {
         let is_full = replica.engine().is_disk_full();
         let is_tight = free_bytes.is_some_and(|it| it < BUSY_BYTES);
         self.was_full = is_full || self.was_full && is_tight;
-        let is_kept = |pair| self.fallbacks.keeps(pair, self.me, &topology, is_full);
+        let is_kept = |pair| {
+            self.fallbacks
+                .keeps(pair, self.me, &topology, is_full, is_alive)
+        };
         let (mut kept, mut pairs): (Vec<_>, Vec<_>) = stale
             .filter(|it| !self.given_up.contains(it))
             .partition(|it| is_kept(*it));

@@ -99,7 +99,8 @@ impl Reconfigurer {
         if topology.members.iter().all(|it| has_adopted(it.id)) {
             self.common_epoch.get_or_insert((topology.epoch, now));
         }
-        let can_merge = cx.placement.extension()?.version >= Version::PACKING;
+        let can_merge = cx.placement.extension()?.version >= Version::PACKING
+            && !dunlin_protocol::Canary::TopologyHasNoRoom.is_planted();
         ripe.filter(|_| can_merge && can_look(cx)).map(|it| it.0)
     }
 

@@ -14,6 +14,10 @@ use crate::core::job::JobContext;
 /// Maximum size in bytes of a first page of blocks. Many lists ask for theirs at once.
 const FIRST_PAGE_BYTES: u32 = 128 << 10;
 
+/// Pages that chase inserts double from this size, at most so often.
+const CHASING_PAGE_BYTES: u32 = 8 << 10;
+const MOST_STRETCH: u32 = 6;
+
 /// A keyspace that a list has yet to go through.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Queued {
@@ -30,7 +34,7 @@ impl List {
             return false;
         };
         (self.unit.keyspace, self.after) = (next.keyspace, None);
-        (self.has_most, self.end) = (false, None);
+        (self.has_most, self.end, self.stretch) = (false, None, 0);
         self.step = if next.is_compared {
             Step::Compare
         } else {
@@ -43,8 +47,7 @@ impl List {
     /// retries and full disks go key by key.
     pub(super) fn wants_blocks(&self, cx: &Context<'_>) -> bool {
         let is_long = self.reason == Reason::Long || self.since.is_some() && self.after.is_some();
-        is_long
-            && !self.has_most
+        (is_long && !self.has_most || self.stretch > 0)
             && !self.is_retry
             && cx.has_version(Version::BLOCKS)
             && !cx.replica.engine().is_disk_full()
@@ -72,6 +75,9 @@ impl List {
         let following = following.take_while(|it| !it.is_compared && self.after.is_none());
         if self.wants_blocks(cx) {
             let mut bytes = cx.throttle.page_bytes(cx.distance([self.peer]));
+            if self.stretch > 0 {
+                bytes = bytes.max(CHASING_PAGE_BYTES << self.stretch.min(MOST_STRETCH));
+            }
             if self.after.is_none() {
                 bytes = bytes.min(FIRST_PAGE_BYTES);
             }

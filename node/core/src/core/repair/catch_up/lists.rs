@@ -88,6 +88,8 @@ pub(super) struct List {
     pub(super) end: Option<Key>,
     /// Whether the last digest ended with a recent record. Wider ones overtake ascending inserts.
     is_chasing: bool,
+    /// How often in a row a page had mostly such records. Each time, the next one doubles.
+    pub(super) stretch: u32,
     pub(super) step: Step,
     /// How often in a row a replica had no capacity for its page, and when to ask again.
     pub(super) refusals: u32,
@@ -277,6 +279,7 @@ impl CatchUp {
                 after: None,
                 end: None,
                 is_chasing: false,
+                stretch: 0,
                 step: since.map_or(Step::Compare, |_| Step::List { until: None }),
                 refusals: 0,
                 retry_at: Tick::default(),

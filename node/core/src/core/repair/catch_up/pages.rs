@@ -23,6 +23,9 @@ const BUSY_KEY_BYTES: usize = 1_500;
 /// The most open keys that a page of blocks counts as. It takes one thread at a time.
 pub(super) const BLOCKS_KEYS: usize = 16;
 
+/// A page with fewer recent records has caught up with the clients.
+const CHASED_KEYS: usize = 64;
+
 /// A page of blocks, with its unit and what it has counted for the rate.
 pub(super) type Paid = (Unit, Blocks, usize);
 
@@ -92,6 +95,13 @@ impl List {
         (self.after, self.refusals) = (next, 0);
     }
 
+    /// Notes how many records of a page clients have written since the list was wanted. They may
+    /// append faster than pages of the usual size advance.
+    fn note_recent(&mut self, recent: usize, all: usize) {
+        let is_chasing = recent >= CHASED_KEYS && 2 * recent > all;
+        self.stretch = if is_chasing { self.stretch + 1 } else { 0 };
+    }
+
     /// Returns whether blocks like these are cheaper than single keys. Digests skip what this node
     /// has, and a list of changes leaves larger values out.
     fn gains_from(&self, report: &Ingested) -> bool {
@@ -149,6 +159,12 @@ impl CatchUp {
             cx.counters.listed_bytes += page.rest.byte_len() as u64;
             let rest_cost = page.rest.byte_len() + page.rest.len() * single_bytes;
             cost += without_recent(rest_cost, stamps_in(&page.rest), recent_from);
+            if page.blocks.is_empty() {
+                let recent = stamps_in(&page.rest)
+                    .filter(|it| it.wall() >= recent_from)
+                    .count();
+                list.note_recent(recent, page.rest.len());
+            }
             list.turn_page(page.rest.next.take(), until.take());
             list.backlog.add(list.unit, std::mem::take(&mut page.rest));
             if !page.blocks.is_empty() {
@@ -239,6 +255,7 @@ impl CatchUp {
                 // A refused attempt may have stored most of the page.
                 if list.refusals == 0 && unit == list.unit {
                     list.has_most = !list.gains_from(&report);
+                    list.note_recent(report.recent as usize, page.records as usize);
                 }
                 list.backlog.add(unit, report.rest);
             }
