@@ -191,6 +191,7 @@ impl From<KeyError> for Error {
 }
 
 fn text(status: Status, message: &str) -> String {
+    use dunlin_protocol::phrase::{HELD, IS_MERGING};
     // An error in the caller's own arguments is explained by its message alone.
     match (status, message) {
         (_, "") => status.sentence().to_owned(),
@@ -202,6 +203,7 @@ fn text(status: Status, message: &str) -> String {
             | Status::PreconditionFailed,
             message,
         ) => message.to_owned(),
+        (_, message) if message == HELD || message.contains(IS_MERGING) => message.to_owned(),
         (_, message) => format!("{} ({message})", status.sentence()),
     }
 }

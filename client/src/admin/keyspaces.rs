@@ -294,6 +294,7 @@ impl Client {
                 .unwrap_or_default(),
         });
         let mut keyspaces: Vec<_> = keyspaces.collect();
+        let mut counted = std::collections::BTreeSet::new();
         for status in self.ask_living(self.core.timeout()).await? {
             let Ok(status) = status.await else {
                 keyspaces
@@ -301,6 +302,7 @@ impl Client {
                     .for_each(|keyspace| keyspace.size = None);
                 break;
             };
+            counted.insert(status.node);
             for (id, size) in status.keyspaces {
                 let place = keyspaces.binary_search_by_key(&id, |it| it.keyspace.id);
                 if let Ok(place) = place
@@ -309,6 +311,19 @@ impl Client {
                     *sum += size;
                 }
             }
+        }
+        // Nobody has counted a partition whose replicas are all down.
+        let has_replica =
+            |it: &dunlin_protocol::Replicas| it.voters().any(|it| counted.contains(&it.node));
+        let is_counted = Vec::from_iter(
+            topology
+                .assignments
+                .iter()
+                .map(|it| it.partitions.iter().all(has_replica)),
+        );
+        for it in &mut keyspaces {
+            it.size
+                .take_if(|_| !is_counted[usize::from(it.keyspace.assignment)]);
         }
         Ok(keyspaces)
     }

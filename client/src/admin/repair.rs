@@ -236,8 +236,13 @@ pub(crate) fn away(node: NodeId, error: &Error) -> Error {
     if is_running || !error.is_retryable() {
         return error.clone();
     }
+    let (state, cure) = match error.status() {
+        Status::NotReady | Status::Suspect => ("cannot serve", "Repair"),
+        Status::ReadTimeout => ("is unreachable, or its disk hangs", "Restart"),
+        _ => ("is unreachable", "Start"),
+    };
     let why = format!(
-        "node {node} is unreachable ({}): `dunlin status` says why. Start it, or replace it",
+        "node {node} {state} ({}): `dunlin status` says why. {cure} it, or replace it",
         error.status().code()
     );
     Error::refused(Status::Unavailable, why)

@@ -115,7 +115,7 @@ pub enum AdminError {
     },
     /// The region that should be failed over has a node that is alive.
     #[error(
-        "the region {region:?} is not down: node {node} is alive, or was a moment ago. Stop all its nodes first. If it is healthy, `dunlin keyspace alter NAME --serial REGION` moves a home without loss"
+        "the region {region:?} is not down: node {node} answers, or other nodes still reach it. Stop all its nodes first. If it is healthy, `dunlin keyspace alter NAME --serial REGION` moves a home without loss"
     )]
     RegionUp {
         /// The region.

@@ -45,6 +45,12 @@ impl FailoverPlan {
                 Err(AdminError::TopologyChanging) if Instant::now() < until => {
                     sleep(POLL_INTERVAL).await
                 }
+                // The others take some seconds to notice that it has stopped.
+                Err(AdminError::RegionUp { node, .. })
+                    if Instant::now() < until && client.status_of(node, timeout).await.is_err() =>
+                {
+                    sleep(POLL_INTERVAL).await
+                }
                 looked => break looked?,
             }
         };
@@ -166,7 +172,7 @@ fn warnings(topology: &Topology, keyspace: &Keyspace, region: &str) -> Vec<Strin
         members_of(topology, region, |it| it.is_leaving || is_replaced(it.id)).into_iter();
     levels
         .chain(leaving.map(|node| {
-            format!("Node {node} is leaving, so a restore will export nothing from it")
+            format!("Node {node} is leaving, so a restore may export nothing from it. If only leaving nodes may have a write at a quorum, they stay, and need another `dunlin node leave` after the restore")
         }))
         .collect()
 }

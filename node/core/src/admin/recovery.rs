@@ -45,7 +45,7 @@ pub struct Damage {
     /// The keys whose last write may take effect although it was refused.
     pub undecided: Undecided,
     /// The members that answer.
-    pub(super) survivors: BTreeSet<NodeId>,
+    pub survivors: BTreeSet<NodeId>,
 }
 
 /// A step of [`accept_loss_with`].

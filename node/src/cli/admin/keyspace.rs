@@ -333,6 +333,7 @@ async fn create(
         );
     }
     note_tokens(&tokens);
+    warn_of_shortage(client, name).await;
     let line = format!("created the keyspace `{name}`");
     output.result(&line, [("keyspace", name.into())])
 }
@@ -376,6 +377,18 @@ async fn warn_of_unreachable_nodes(client: &Client, name: &str) {
             ));
         }
     }
+}
+
+async fn warn_of_shortage(client: &Client, name: &str) {
+    let Ok(status) = client.status().await else {
+        return;
+    };
+    let is_alive = |node| status.members.iter().any(|it| it.node == node && it.alive);
+    let mut shortages = Obstacles::of(&client.topology(), is_alive).shortages;
+    shortages.retain(|it| it.partitions > 0 && it.keyspaces.iter().any(|it| it == name));
+    shortages
+        .iter()
+        .for_each(|it| say(&format!("warning: {it}")));
 }
 
 fn moving_partitions(topology: &Topology, name: &str) -> usize {

@@ -345,7 +345,7 @@ impl Node {
             s3: front_ends.s3_section(self.id),
             public_tls: None,
             redis: front_ends.redis_section(self.id, dev.redis_split),
-            tracing: super::traces::section(dev, Default::default()),
+            tracing: super::traces::section(dev.traces.as_ref(), Default::default()),
             wan: dev.wan.map(WanSection::from),
         };
         store_toml(&self.config, &config)?;

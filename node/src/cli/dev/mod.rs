@@ -68,7 +68,8 @@ pub(crate) async fn run(dev: &Dev, output: &mut Output) -> Result<(), Failure> {
         () = processes.stop() => {}
         _ = signals.stop() => processes.kill().await,
     }
-    served
+    let mut files = layout.nodes.iter().map(|it| &it.config);
+    served.and(files.try_for_each(|it| wan::unset(dev, it)))
 }
 
 /// Runs until a signal arrives. Returns earlier only if the cluster cannot start.

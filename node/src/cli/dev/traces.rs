@@ -3,12 +3,10 @@
 
 use dunlin_node::config::TracingSection;
 
-use crate::cli::syntax::command::Dev;
-
 /// Returns a node's settings with the collector of this run, or without any.
-pub(super) fn section(dev: &Dev, before: TracingSection) -> TracingSection {
+pub(super) fn section(collector: Option<&String>, before: TracingSection) -> TracingSection {
     let default = TracingSection::default();
-    let (endpoint, sample) = match &dev.traces {
+    let (endpoint, sample) = match collector {
         Some(url) => (url.clone(), "100%".to_owned()),
         None => (default.endpoint, default.sample),
     };

@@ -30,14 +30,37 @@ pub(super) fn check(wan: Option<Wan>, founders: &[Node]) -> Result<(), Failure> 
 /// Gives a node that has joined the distances and the collector of this run. Leaves its file alone
 /// if it has them.
 pub(super) fn set(dev: &Dev, file: &Path) -> Result<(), Failure> {
+    edit(file, |it| {
+        it.wan = dev.wan.map(WanSection::from);
+        it.tracing = super::traces::section(dev.traces.as_ref(), it.tracing.clone());
+    })
+}
+
+/// Takes the options of a run out of a node's file, which `dunlin serve` may read next.
+pub(super) fn unset(dev: &Dev, file: &Path) -> Result<(), Failure> {
+    let has_format = dev.log_format != Default::default();
+    if !(dev.wan.is_some() || dev.traces.is_some() || dev.redis_split || has_format)
+        || !file.exists()
+    {
+        return Ok(());
+    }
+    edit(file, |it| {
+        (it.wan, it.tracing) = (None, super::traces::section(None, it.tracing.clone()));
+        if has_format {
+            it.log_format = Default::default();
+        }
+        if let Some(redis) = it.redis.as_mut().filter(|_| dev.redis_split) {
+            redis.cross_key = Default::default();
+        }
+    })
+}
+
+fn edit(file: &Path, change: impl FnOnce(&mut ConfigFile)) -> Result<(), Failure> {
     let text = File::open(file).and_then(read_text);
     let config: ConfigFile = toml::from_str(&text.map_err(|e| cannot("read", file, &e))?)
         .map_err(|e| Failure::new(Status::InvalidConfig, format!("{}: {e}", file.display())))?;
-    let wanted = ConfigFile {
-        wan: dev.wan.map(WanSection::from),
-        tracing: super::traces::section(dev, config.tracing.clone()),
-        ..config.clone()
-    };
+    let mut wanted = config.clone();
+    change(&mut wanted);
     if wanted == config {
         Ok(())
     } else {

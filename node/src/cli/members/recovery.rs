@@ -92,6 +92,13 @@ pub(crate) async fn recover(
             lines.iter().filter(|_| !is_quiet).for_each(|it| say(it));
         };
         accept_loss_with(client, &found, progress).await?;
+        for node in &found.survivors {
+            if client.status_of(*node, common.timeout).await.is_err() {
+                say(&format!(
+                    "warning: the survivor {node} does not answer. Partitions that have lost their majority need it: start it, and run `dunlin node wait`"
+                ));
+            }
+        }
         let mut line = "the damaged replicas that could not heal go on with all that is still readable";
         if !found.gone.is_empty() {
             line = "the cluster goes on without them. Never start these nodes again: they stop on contact, but until then they accept writes that are lost";
