@@ -82,6 +82,9 @@ struct Arguments {
     /// Give every seed two or three regions
     #[arg(long, conflicts_with_all = ["cover", "days", "turmoil"])]
     regions: bool,
+    /// Give every seed 4,096 partitions and many altered keyspaces
+    #[arg(long, conflicts_with = "days")]
+    wide: bool,
     /// Measure nine nodes in three regions instead: the latency of each level, and the loss of a
     /// region. Print the tables of docs/BENCHMARKS.md, and write its plots into this folder
     #[arg(long, value_name = "FOLDER", conflicts_with_all = ["seeds", "hours", "json", "trace", "turmoil", "cover", "days", "regions", "canary"])]
@@ -258,6 +261,7 @@ fn command(arguments: &Arguments, canary: Option<Canary>, seed: u64) -> String {
         parts("--without", &arguments.without),
         arguments.turmoil.then(|| " --turmoil".to_owned()),
         arguments.regions.then(|| " --regions".to_owned()),
+        arguments.wide.then(|| " --wide".to_owned()),
         arguments.days.map(|days| format!(" --days {days}")),
         arguments.grace.map(|grace| format!(" --grace {grace}")),
         canary.map(|it| format!(" --canary {}", canary::name(it))),
@@ -275,6 +279,9 @@ fn trial(arguments: &Arguments, canary: Option<Canary>) -> Trial {
     }
     if arguments.regions {
         trial = trial.in_regions();
+    }
+    if arguments.wide {
+        trial = trial.wide();
     }
     if let Some(days) = arguments.days {
         let days = Days::new(Duration::from_secs_f64(days * 86_400.0));

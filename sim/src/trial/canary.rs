@@ -37,7 +37,9 @@ fn catchers(canary: Canary) -> &'static [Invariant] {
         Canary::LossIsUnderstated | Canary::EmptyVolumeFounds | Canary::RecoveryDropsFastWrite => {
             &[Invariant::WritesLast, Invariant::StaysDeleted]
         }
-        Canary::FailedReadIsDamage | Canary::NoTopologyIsOffered => &[Invariant::Recovers],
+        Canary::FailedReadIsDamage | Canary::NoTopologyIsOffered | Canary::TopologyHasNoRoom => {
+            &[Invariant::Recovers]
+        }
         Canary::RecoverEvictsStrangers => &[Invariant::RecoverIsRight],
         Canary::RefusalLeavesProposal => &[Invariant::RefusalsHold],
         Canary::ResendGetsNewId => &[Invariant::Linearizable],
@@ -46,6 +48,7 @@ fn catchers(canary: Canary) -> &'static [Invariant] {
             &[Invariant::LaterWins]
         }
         Canary::OldHomeReturns => &[Invariant::OldHomeStaysOut],
+        Canary::RestoreForgetsOldCopy => &[Invariant::LastCopyStays],
         Canary::ReadIgnoresClaim | Canary::CommitIgnoresAbort | Canary::RecoveryDropsWrites => {
             &[Invariant::Serializable]
         }
@@ -78,9 +81,9 @@ pub(super) fn needs(canary: Canary) -> &'static [Part] {
 /// Returns the only parts of the seeds with a canary whose chance is too rare in the ordinary mix.
 pub(super) fn only(canary: Canary) -> Option<&'static [Part]> {
     Some(match canary {
-        Canary::NoTopologyIsOffered | Canary::RecoverEvictsStrangers => {
-            &[Part::Plain, Part::Members]
-        }
+        Canary::NoTopologyIsOffered
+        | Canary::RecoverEvictsStrangers
+        | Canary::TopologyHasNoRoom => &[Part::Plain, Part::Members],
         Canary::RecoveryDropsFastWrite => &[Part::Serial, Part::Recover],
         Canary::RefusalLeavesProposal => {
             &[Part::Plain, Part::Serial, Part::Partitions, Part::Crashes]
@@ -96,7 +99,7 @@ pub(super) fn only(canary: Canary) -> Option<&'static [Part]> {
             Part::Clocks,
         ],
         Canary::LateCopyIsApplied => &[Part::Plain, Part::Serial, Part::Resends, Part::Partitions],
-        Canary::OldHomeReturns => &[Part::Serial, Part::Failover],
+        Canary::OldHomeReturns | Canary::RestoreForgetsOldCopy => &[Part::Serial, Part::Failover],
         Canary::ReadIgnoresClaim | Canary::CommitIgnoresAbort | Canary::RecoveryDropsWrites => &[
             Part::Plain,
             Part::Transactions,

@@ -19,6 +19,9 @@ pub(super) const PREFIX_DELETED: &str = "a delete by prefix removes several keys
 pub(super) const REBUILT_AGAIN: &str = "auto-remove takes a second node";
 pub(super) const REBUILT_IN_REGIONS: &str = "auto-remove takes a node of one of several regions";
 pub(super) const SPLIT_BRAIN: &str = "an old home acknowledges a write after its failover";
+pub(super) const SECOND_DISASTER: &str = "the region that has taken over is lost too";
+pub(super) const REAPPLIED: &str = "a lost transaction is applied";
+pub(super) const HELD_BACK: &str = "a lost transaction is held back";
 pub(super) const SECOND_PAGE: &str = "a scan goes on after its first page";
 
 /// A mark that the simulator sees: its name, and whether it was reached.
@@ -161,6 +164,9 @@ pub fn all() -> BTreeSet<String> {
         PREFIX_DELETED,
         SECOND_PAGE,
         SPLIT_BRAIN,
+        SECOND_DISASTER,
+        REAPPLIED,
+        HELD_BACK,
     ]
     .into_iter();
     names

@@ -62,6 +62,10 @@ pub(super) enum Invariant {
     OverloadEnds,
     /// What only an old home has acknowledged is exported, and never returns.
     OldHomeStaysOut,
+    /// What a restored region had survives the loss of all other regions.
+    LastCopyStays,
+    /// Applying lost writes undoes no later write, and splits no transaction.
+    LostWritesAreSafe,
     /// Transactions and serial operations on their keys are strictly serializable.
     Serializable,
     /// A field changes only by a put or removal of that field.
@@ -102,6 +106,8 @@ impl Invariant {
             Self::Serializable => "transactions have no serial order",
             Self::FieldsMerge => "a field is lost or returns without a write of its own (M1)",
             Self::OldHomeStaysOut => "an old home's write returns, or is not exported",
+            Self::LastCopyStays => "the last copy of a key is discarded",
+            Self::LostWritesAreSafe => "applying the lost writes does harm",
             Self::DeadNodesGo => "a dead node is not removed",
         }
     }

@@ -103,6 +103,12 @@ impl Trial {
         self
     }
 
+    /// Gives every seed 4,096 partitions, and many keyspaces with placements of their own.
+    pub fn wide(mut self) -> Self {
+        self.preset.is_wide = true;
+        self
+    }
+
     /// Gives every seed these parts.
     pub fn with(mut self, parts: &[Part]) -> Self {
         self.preset.with = self.preset.with.with(parts.iter().copied());
@@ -118,6 +124,7 @@ impl Trial {
     /// Plants a bug.
     pub fn with_canary(mut self, canary: Canary) -> Self {
         self.canary = Some(canary);
+        self.preset.is_wide |= canary == Canary::TopologyHasNoRoom;
         let Some(only) = canary::only(canary) else {
             return self.with(canary::needs(canary));
         };

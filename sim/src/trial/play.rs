@@ -158,15 +158,10 @@ impl Cast {
     async fn expect<T>(
         &self,
         what: &str,
-        mut step: Pin<Box<dyn Future<Output = T> + '_>>,
+        step: Pin<Box<dyn Future<Output = T> + '_>>,
     ) -> Option<T> {
-        let allowed = time_to_copy(&self.journal);
-        let mut ended = timeout(STEP_WITHIN + allowed, &mut step).await.ok();
-        // A move that a later command began also has to copy the keys inserted until then.
-        let more = self.journal.copy_time.get().saturating_sub(allowed);
-        if ended.is_none() && !more.is_zero() {
-            ended = timeout(more, step).await.ok();
-        }
+        let allowed = STEP_WITHIN + time_to_copy(&self.journal);
+        let ended = timeout(allowed, step).await.ok();
         if ended.is_none() {
             let how = format!("{what} does not end: {}", what_is_left(&self.journal));
             self.journal.fail(Invariant::Recovers.broken(how));
@@ -311,16 +306,6 @@ impl Cast {
         if let Some(backups) = &self.backups {
             self.expect("the last backup", Box::pin(backups.audit()))
                 .await?;
-            // Each has its own deadline: with low limits, a restore writes one key per round trip.
-            for restore in backups.earlier_restores() {
-                self.expect("an earlier backup's restore", Box::pin(restore))
-                    .await?;
-            }
-            self.expect(
-                "the drop of restored keyspaces",
-                Box::pin(backups.clean_up()),
-            )
-            .await?;
         }
         Some(())
     }

@@ -20,7 +20,7 @@ impl Case<'_> {
             let is_fine = match told {
                 // An attempt found the condition false, and its answer was lost. The library keeps
                 // the user's id. The history has to show that the condition was false.
-                Status::NotApplied => op.has_own_id,
+                Status::NotApplied => op.has_own_id && op.intent.action.is_conditional(),
                 Status::OutcomeUnknown => self.met_a_turn(op),
                 Status::ClockSkew => self.meets_future_record(op),
                 status => is_acknowledged(status),
@@ -70,7 +70,11 @@ impl Case<'_> {
         let mut earlier = self.key.ops.iter().filter(|it| it.mutation().is_some());
         self.key.subject.is_off
             && write.mutation().is_some()
-            && earlier.any(|it| it.invoked < self.facts.upgraded_at && it.op_id.wall() > limit)
+            && earlier.any(|it| {
+                it.may_have_written()
+                    && it.invoked < self.facts.upgraded_at
+                    && it.op_id.wall() > limit
+            })
     }
 
     /// Checks that no read returns the value of a refused write. The history has a gap at each

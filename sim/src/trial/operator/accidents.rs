@@ -86,7 +86,7 @@ impl Operator {
         self.lose_now(nodes);
     }
 
-    fn lose_now(&self, nodes: &[usize]) {
+    pub(super) fn lose_now(&self, nodes: &[usize]) {
         self.world()
             .note(format!("the machines {nodes:?} are lost for good"));
         self.note_accident();
@@ -126,10 +126,16 @@ impl Operator {
         if !(is_aimed && self.lose_beside_proposal().await) {
             self.lose(&nodes, cut, random).await;
         }
+        self.accept_loss(regions.iter().map(|it| it.0)).await;
+        true
+    }
+
+    /// Follows the runbook for a lost majority, and removes those of these regions that are gone.
+    pub(super) async fn accept_loss(&self, regions: impl Iterator<Item = &'static str>) {
         self.journal
             .insist("recover", async || self.recover().await)
             .await;
-        for (region, _) in regions {
+        for region in regions {
             if self
                 .world()
                 .members()
@@ -141,7 +147,6 @@ impl Operator {
                     .await;
             }
         }
-        true
     }
 
     /// Waits for a serial write that is answered while a replica holds a fast proposal for its key.

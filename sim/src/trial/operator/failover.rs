@@ -1,5 +1,5 @@
 //! A region is failed over and restored with the code of the real commands. Often it is only cut
-//! off, and keeps serving against the operator's word.
+//! off, and keeps serving against the operator's word. A second disaster may strike at any step.
 
 use std::time::Duration;
 
@@ -13,17 +13,16 @@ use dunlin_protocol::{
 use tokio::time::timeout;
 
 use super::Operator;
+use super::drill::{DRILL, Drill, Folder};
 use super::recovery::TIMEOUT;
 use crate::cluster::Result;
 use crate::faults::Fault;
 use crate::random::Random;
-use crate::trial::coverage::SPLIT_BRAIN;
+use crate::trial::coverage::{SECOND_DISASTER, SPLIT_BRAIN};
 use crate::trial::invariant::Invariant;
 use crate::trial::journal::RETRY;
 use crate::trial::journal::observation::observations_in;
 
-/// The name of a keyspace with its home in the region, and of its key.
-const DRILL: &str = "drill";
 /// How long after the other faults the operator keeps trying.
 const PATIENCE: Duration = Duration::from_secs(15);
 
@@ -55,6 +54,7 @@ impl Operator {
             Ok((old.resolve_keyspace().await?, old))
         };
         let (id, old) = journal.insist("prepare a drill", prepare).await;
+        let drill = Box::pin(Drill::prepare(&old)).await;
 
         let outage = if random.chance(0.7) {
             Fault::cut_off(region)
@@ -63,6 +63,15 @@ impl Operator {
         };
         self.note_accident();
         self.failing.set(Some(region));
+        self.is_struck_again.set(false);
+        let leaving = Vec::from_iter(
+            journal
+                .topology()
+                .members
+                .iter()
+                .filter(|it| it.is_leaving)
+                .map(|it| it.id),
+        );
         let (began, mut abandoned) = (journal.now(), None);
         let left = journal.healed_at().since(began);
         // The end of the round's faults ends this one for a moment.
@@ -75,7 +84,12 @@ impl Operator {
         let act = async {
             let moved = journal.insist("fail over", async || self.move_away(region, to).await);
             if let Ok(new) = timeout(left + PATIENCE, moved).await {
-                abandoned = write_on_both_sides(self, id, &new.in_keyspace(DRILL), &old).await;
+                let new = new.in_keyspace(DRILL);
+                abandoned = write_on_both_sides(self, id, &new, &old).await;
+                Box::pin(drill.pay(&old, 0)).await;
+                if random.chance(0.3) {
+                    Box::pin(drill.pay(&new, 1)).await;
+                }
                 journal.pause(random.millis(0, 6_000)).await;
             }
         };
@@ -96,38 +110,80 @@ impl Operator {
             .await;
         let has_failed_over = journal.topology().suspension().is_some();
         let mut export = Export::default();
-        while journal.topology().suspension().is_some() {
-            journal
-                .insist("restore", async || self.restore(region, &mut export).await)
-                .await;
-            journal.pause(RETRY).await;
-        }
-        self.failing.set(None);
-        while journal
-            .topology()
-            .assignments
+        let disaster = (has_failed_over && random.chance(0.4)).then(|| random.fork("disaster", 0));
+        let again = Box::pin(self.strike_again(region, to, disaster));
+        tokio::join!(biased; again, Box::pin(self.bring_back(region, &mut export)));
+        // The loss may have been accepted just after the last look.
+        Box::pin(self.bring_back(region, &mut export)).await;
+        for node in leaving
             .iter()
-            .any(|it| it.replication.failover.is_some())
+            .filter(|it| journal.topology().staying().any(|member| member.id == **it))
         {
-            if journal.topology().unexported(region).is_some() {
-                // The restore has lost its sources.
-                journal
-                    .insist("restore again", async || {
-                        self.restore(region, &mut export).await
-                    })
-                    .await;
-            }
-            journal.pause(RETRY).await;
+            self.say(format!("removes node {node}, which the failover has kept"));
+            world.leave(node.0 as usize).await;
         }
         if let Some(version) = abandoned {
             self.check_abandoned(region, version, &export).await;
         }
+        let is_intact = |node: &usize| !world.machine(*node).has_flipped();
+        let is_complete = export.omitted.is_empty()
+            && leaving.is_empty()
+            && world.members().iter().all(is_intact);
+        Box::pin(drill.apply(self, &export.folders, is_complete, random)).await;
         let drop = async || match self.client.drop_keyspace(DRILL).await {
             Err(error) if error.status() == dunlin_protocol::Status::UnknownKeyspace => Ok(()),
             dropped => dropped,
         };
         journal.insist("drop", drop).await;
         has_failed_over
+    }
+
+    /// Restores the region, and again if that restore loses its sources.
+    async fn bring_back(&self, region: &str, export: &mut Export) {
+        let journal = &self.journal;
+        loop {
+            let topology = journal.topology();
+            if topology.unexported(region).is_some() {
+                journal
+                    .insist("restore", async || self.restore(region, export).await)
+                    .await;
+            } else {
+                self.failing.set(None);
+                if topology
+                    .assignments
+                    .iter()
+                    .all(|it| it.replication.failover.is_none())
+                {
+                    return;
+                }
+            }
+            journal.pause(RETRY).await;
+        }
+    }
+
+    /// Loses the region that has taken over, or one of its nodes: before the export, during it, or
+    /// while the other region copies. Then follows the runbook for that.
+    async fn strike_again(&self, region: &str, to: &'static str, random: Option<Random>) {
+        let (Some(mut random), journal) = (random, &self.journal) else {
+            return;
+        };
+        let waits_for_copy = random.chance(0.6);
+        while waits_for_copy && journal.topology().unexported(region).is_some() {
+            journal.pause(Duration::from_millis(5)).await;
+        }
+        let longest = random.weighted(&[(2, 1), (2, 1_000), (1, 6_000)]);
+        journal.pause(random.millis(0, longest)).await;
+        let mut nodes = self.world().members();
+        nodes.retain(|it| self.world().region_of(*it) == to);
+        random.shuffle(&mut nodes);
+        if random.chance(0.75) {
+            journal.marks.borrow_mut().insert(SECOND_DISASTER);
+        } else {
+            nodes.truncate(1);
+        }
+        self.is_struck_again.set(true);
+        self.lose_now(&nodes);
+        Box::pin(self.accept_loss([to].into_iter())).await;
     }
 
     /// `dunlin region failover`. Returns its client.
@@ -148,6 +204,7 @@ impl Operator {
             return Ok(());
         };
         region.nodes.retain(|it| !export.omitted.contains(it));
+        let mut folder = Folder::new(export.omitted.is_empty());
         for keyspace in region.keyspaces() {
             let mut writes = region.writes(client, keyspace);
             let mut omit = |error: &AdminError| {
@@ -161,8 +218,12 @@ impl Operator {
                 export
                     .versions
                     .extend(batch.iter().map(|it| it.head.version));
+                if keyspace.name == DRILL {
+                    folder.add(&batch, writes.has_open_transaction);
+                }
             }
         }
+        export.folders.push(folder);
         // Every node of the region has shown that it knows of the failover.
         if export.omitted.is_empty() && self.failing.take().is_some() && !self.has_other_losses() {
             self.conclude(client, false);
@@ -177,10 +238,12 @@ impl Operator {
     /// Whether a recovery or a rollback of this round may not have ended.
     fn has_other_losses(&self) -> bool {
         use crate::trial::part::Part::{Recover, Regions, Rollback, Rot};
-        self.journal
-            .round()
-            .parts
-            .has_any(&[Recover, Regions, Rollback, Rot])
+        self.is_struck_again.get()
+            || self
+                .journal
+                .round()
+                .parts
+                .has_any(&[Recover, Regions, Rollback, Rot])
     }
 
     async fn check_abandoned(&self, region: &str, version: Stamp, export: &Export) {
@@ -189,12 +252,6 @@ impl Operator {
         let fail =
             |how| journal.fail(Invariant::OldHomeStaysOut.broken(format!("{version} {how}")));
         let is_intact = |node: &usize| !world.machine(*node).has_flipped();
-        if export.omitted.is_empty()
-            && world.nodes_in(region).iter().all(is_intact)
-            && !export.versions.contains(&version)
-        {
-            fail("is not exported");
-        }
         let client = self.client.in_keyspace(DRILL);
         let read = async || {
             client
@@ -203,8 +260,17 @@ impl Operator {
                 .version()
                 .await
         };
-        if journal.insist("read", read).await.0 == version {
+        let is_back = journal.insist("read", read).await.0 == version;
+        // Once the new home is lost, the old copy is the best that is left.
+        if is_back && !self.is_struck_again.get() {
             fail("is back");
+        }
+        if export.omitted.is_empty()
+            && world.nodes_in(region).iter().all(is_intact)
+            && !export.versions.contains(&version)
+            && !is_back
+        {
+            fail("is not exported");
         }
     }
 }
@@ -215,6 +281,7 @@ struct Export {
     versions: Vec<Stamp>,
     /// The lost or damaged nodes that they had to do without.
     omitted: Vec<NodeId>,
+    folders: Vec<Folder>,
 }
 
 /// Writes at the new home, and then at the old one. Returns the version that only the old one has.

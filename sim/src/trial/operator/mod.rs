@@ -3,6 +3,7 @@
 mod absence;
 mod accidents;
 mod auto_remove;
+mod drill;
 mod failover;
 mod lost_values;
 mod overload;
@@ -15,7 +16,7 @@ use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 
 use dunlin_client::Client;
-use dunlin_protocol::{KeyspaceId, KeyspaceSettings, NodeId, Serial, Status, Version};
+use dunlin_protocol::{KeyspaceId, KeyspaceSettings, NodeId, Serial, Setting, Status, Version};
 
 use self::accidents::Accident;
 use self::recovery::Run;
@@ -40,6 +41,8 @@ pub(super) struct Operator {
     recovering: tokio::sync::Mutex<()>,
     /// The region that is being failed over, and may still acknowledge writes.
     failing: Cell<Option<&'static str>>,
+    /// Whether a second disaster has struck during that failover.
+    is_struck_again: Cell<bool>,
     /// The number of names that were made up.
     names: Cell<usize>,
 }
@@ -71,6 +74,9 @@ impl Operator {
             };
             journal.ids.borrow_mut().push(id);
         }
+        if journal.plan.is_wide {
+            Box::pin(widen(&client)).await;
+        }
         let mut flooder = None;
         if (journal.plan.rounds.iter()).any(|it| it.parts.has(Part::Overload)) {
             flooder = Some(journal.connect(0, |_| ()).await);
@@ -84,6 +90,7 @@ impl Operator {
             last_run: RefCell::default(),
             recovering: Default::default(),
             failing: Cell::default(),
+            is_struck_again: Cell::default(),
             names: Cell::default(),
         })
     }
@@ -93,9 +100,6 @@ impl Operator {
     }
 
     fn say(&self, what: impl std::fmt::Display) {
-        self.journal
-            .copy_time
-            .set(super::users::inserts::time_to_copy(&self.journal));
         self.world().note(format!("an operator {what}"));
     }
 
@@ -324,6 +328,17 @@ impl Operator {
         };
         journal.insist("rename", rename).await;
         true
+    }
+}
+
+/// Gives many idle keyspaces placements of their own, as far as the cluster allows.
+async fn widen(client: &Client) {
+    for number in 0..16 {
+        let (name, replicas) = (format!("idle-{number}"), Setting::Replicas(2 + number % 4));
+        let created = client.create_keyspace(&name, &[]).await;
+        created.expect("the cluster is healthy");
+        // There may be no room.
+        client.alter_keyspace(&name, &[replicas]).await.ok();
     }
 }
 

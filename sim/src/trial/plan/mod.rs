@@ -67,6 +67,8 @@ pub(super) struct Plan {
     pub(super) collects: bool,
     /// Whether it lasts for days. All keys are then deleted in the end.
     pub(super) is_long: bool,
+    /// Whether it has production's 4,096 partitions, and many altered keyspaces.
+    pub(super) is_wide: bool,
 }
 
 impl Plan {
@@ -121,17 +123,18 @@ impl Plan {
             inserts: 0,
             collects,
             is_long,
+            is_wide: preset.is_wide || seed.fork("wide", 0).chance(0.01) && !is_long,
         };
         // At the lowest rate, 50 keys a batch are twice what a replica can list.
         let (rate, inserts) = seed.fork("pace", 0).weighted(&[
-            (20, (0, 0)),
-            (15, (0, 1)),
-            (4, (LOWEST_RATE, 1)),
+            (10, (0, 0)),
+            (7, (0, 1)),
+            (2, (LOWEST_RATE, 1)),
             (1, (LOWEST_RATE, 50)),
         ]);
         // The steps after a round have the same time for megabytes as for kilobytes.
         plan.copy_rate = rate * if plan.has_megabytes { 64 } else { 1 };
-        plan.inserts = inserts.min(if plan.is_tight { 1 } else { usize::MAX });
+        plan.inserts = inserts;
         for _ in 0..random.weighted(&[(22, 1), (7, 2), (1, 9)]) {
             plan.add_space(random);
         }
@@ -250,6 +253,7 @@ impl fmt::Display for Plan {
             (self.inserts == 1, "few inserts"),
             (self.inserts > 1, "many inserts"),
             (self.collects, "collects"),
+            (self.is_wide, "4,096 partitions"),
         ];
         for (_, what) in traits.iter().filter(|(is_so, _)| *is_so) {
             write!(f, ", {what}")?;

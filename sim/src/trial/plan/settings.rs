@@ -2,13 +2,14 @@
 
 use std::time::Duration;
 
-use dunlin_protocol::{Times, Version};
+use dunlin_protocol::{Partitioning, Times, Version};
 use dunlin_storage::{Options, Sync};
 
 use super::Plan;
 use crate::cluster::Cluster;
 use crate::machine::settings::Settings;
 use crate::random::Random;
+use crate::world::Shape;
 
 /// More than the checks after a round may take.
 const OVERTIME: Duration = Duration::from_secs(3_600);
@@ -33,6 +34,11 @@ impl Plan {
             .weightless(layout.has_witness.then_some(layout.founders))
             .settings((1..=layout.machines.len()).map(settings).collect())
             .time_limit(rounds.sum::<Duration>() + self.grace * 10);
+        let mut shape = Shape::default();
+        if self.is_wide {
+            shape.partitioning = Partitioning::new(12).expect("that is the default of `init`");
+        }
+        let cluster = cluster.shape(shape);
         if layout.has_regions() {
             cluster.regions(layout.machines.iter().copied())
         } else {

@@ -1,5 +1,7 @@
 //! `Backups`: incremental backups of the cluster, and restores of one keyspace from them.
 
+mod schedule;
+
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::future::poll_fn;
@@ -35,6 +37,8 @@ pub(in crate::trial) struct Backups {
     /// The same for the last partial run that has the first keyspace.
     partial: RefCell<Option<(Run, Range<Tick>)>>,
     restores: Cell<usize>,
+    /// Whether the cluster makes and prunes the runs by a schedule.
+    has_schedule: bool,
 }
 
 impl Backups {
@@ -43,7 +47,9 @@ impl Backups {
             journal.connect(1, |_| ()).await,
             Store::new(Arc::new(InMemory::new())),
         );
-        if random.chance(0.5) {
+        let has_schedule =
+            random.fork("schedule", 0).chance(0.3) && journal.plan.version >= Version::UPKEEP;
+        if random.chance(0.5) && !has_schedule {
             // The system's randomness reaches only the key file. The data key determines the rest.
             let (identities, progress) = ([Identity::generate()], Progress::default());
             let encrypted = Box::pin(encrypt(&store, &identities, random.bytes(), &progress)).await;
@@ -56,11 +62,17 @@ impl Backups {
             kept: RefCell::default(),
             partial: RefCell::default(),
             restores: Cell::default(),
+            has_schedule,
         })
     }
 
     /// Makes runs during a round. Some are interrupted, and some restored at once.
     pub(in crate::trial) async fn work(self: Rc<Self>, mut random: Random) {
+        if self.has_schedule {
+            let nodes = [1, 2].map(|it| self.take_turns(it, random.fork("turns", it)));
+            let [one, two] = nodes.map(Box::pin);
+            tokio::join!(biased; one, two);
+        }
         while self.journal.is_busy.get() {
             let limit = if random.chance(0.2) {
                 random.millis(10, 2_000)
@@ -80,22 +92,27 @@ impl Backups {
         }
     }
 
-    /// Backs up the healthy cluster, and restores that run.
+    /// Backs up the healthy cluster. Restores that run, and those kept from the time of the faults.
     pub(in crate::trial) async fn audit(&self) {
-        if let Some(run) = self.save(false).await {
+        let last = if self.has_schedule {
+            Box::pin(self.await_schedule()).await
+        } else {
+            self.save(false).await
+        };
+        if let Some(run) = last {
             self.check(run, true).await;
         }
-    }
-
-    /// Returns the restores of the runs that were kept from the time of the faults.
-    pub(in crate::trial) fn earlier_restores(&self) -> impl Iterator<Item: Future<Output = ()>> {
-        let runs = [&self.kept, &self.partial].into_iter();
-        runs.filter_map(RefCell::take)
-            .map(|run| self.check(run, false))
+        for run in [&self.kept, &self.partial]
+            .into_iter()
+            .filter_map(RefCell::take)
+        {
+            self.check(run, false).await;
+        }
+        self.clean_up().await;
     }
 
     /// A rollback or a recovery may bring back the keyspace of a restore that had ended.
-    pub(in crate::trial) async fn clean_up(&self) {
+    async fn clean_up(&self) {
         if !self.journal.facts.borrow().upheavals.is_empty() {
             let topology = self.journal.topology();
             for keyspace in topology.live_keyspaces() {
