@@ -44,7 +44,7 @@ fn every_metric_of_the_dashboard_and_of_the_alerts_is_served() {
     for line in ["put a 1", "get a", "cas a 2 --if-value 1", "incr n", "scan"] {
         home.dunlin(line).expect(0);
     }
-    home.dunlin("backup create saved").expect(0);
+    home.dunlin("backup schedule saved --keep 1d").expect(0);
     let shown = scrape(&home, 0);
     // Nobody knows which of the nodes got the requests.
     let all = [scrape(&home, 1), scrape(&home, 2)].concat() + &shown;

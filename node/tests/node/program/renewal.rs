@@ -162,3 +162,16 @@ fn a_cluster_whose_certificates_expired_while_it_was_off_starts_again() {
     drop(node.stdin.take());
     assert!(node.wait().expect("it ends").success());
 }
+
+#[test]
+#[ignore = "long"]
+fn a_certificate_follows_its_node_to_a_new_address() {
+    let home = Home::new();
+    let dev = home.dev(2);
+    home.dunlin("certificate delegate --authority d").expect(0);
+    home.dunlin("node set 2 --address 127.0.0.9:7400 --yes")
+        .expect(0);
+    let hosts = || dunlin_node::transport::tls::hosts_of(&home.certificate(2)).expect("readable");
+    super::settings::until(|| hosts().contains(&"127.0.0.9".to_owned()));
+    dev.stop();
+}

@@ -3,6 +3,7 @@
 mod encryption;
 mod garage;
 mod proxy;
+mod schedule;
 mod servers;
 
 use std::fs;

@@ -47,6 +47,7 @@ const LABELS: &[(&str, &str)] = &[
         "A state as `dunlin status` names it, such as `ready`",
     ),
     ("status", "HTTP status"),
+    ("target", "Folder or S3 prefix of a backup"),
     ("thread", "Name of a thread, without its number"),
     ("version", "Release of the binary"),
 ];
@@ -56,6 +57,9 @@ const LATE: &[(&str, &[&str])] = &[
     ("dunlin_backup_age_seconds", &["node", "keyspace"]),
     ("dunlin_backup_failed", &["node", "keyspace"]),
     ("dunlin_backup_follows", &["node", "keyspace"]),
+    ("dunlin_backup_schedule_age_seconds", &["node", "target"]),
+    ("dunlin_backup_schedule_period_seconds", &["node", "target"]),
+    ("dunlin_backup_schedule_problems", &["node", "target"]),
     ("dunlin_storage_level_bytes", &["node", "level"]),
     ("dunlin_peer_region_sent_bytes_total", &["node", "region"]),
 ];

@@ -1,0 +1,82 @@
+//! `dunlin region apply`, after a failover that has lost writes.
+
+use std::fs;
+
+use super::settings::until;
+use super::{Home, bytes};
+
+#[test]
+#[ignore = "long"]
+fn lost_writes_spare_later_ones_and_split_no_transaction() {
+    let home = Home::new();
+    let dev = home.dev_with("d", 3, &["--regions", "eu,us,third"]);
+    let run = |line: &str| home.dunlin(line).expect(0);
+    let pay = |keyspace: &str, from: &str, to: &str| {
+        let item = |key, by| format!(r#"{{"op": "incr", "key": "{key}", "by": {by}}}"#);
+        let items = format!("{}\n{}", item(from, -10), item(to, 10));
+        home.pipe(&items, &format!("transact --keyspace {keyspace}"))
+            .expect(0);
+    };
+    let get = |keyspace: &str, key: &str| home.dunlin(&format!("get {key} --keyspace {keyspace}"));
+    let balances =
+        |keyspace| ["ada", "bob", "cy"].map(|it| get(keyspace, it).text().trim().to_owned());
+    // The new home changes `early` before the export, and `late` after it.
+    let keyspaces = ["whole", "early", "late"];
+    for name in keyspaces {
+        run(&format!(
+            "keyspace create {name} --replicas eu=1,us=1 --serial eu"
+        ));
+        for key in ["ada", "bob", "cy", "gone"] {
+            run(&format!("put {key} 100 --keyspace {name} --level all"));
+        }
+    }
+    dev.kill(1);
+    let film = bytes(300 << 10, 1);
+    fs::write(home.path("film"), &film).expect("it is written");
+    for name in keyspaces {
+        pay(name, "ada", "bob");
+        run(&format!("put note old --keyspace {name}"));
+        run(&format!("delete gone --keyspace {name}"));
+    }
+    run("put film --file film --keyspace whole");
+    dev.kill(0);
+    let us = home.restart(1);
+    let fail_over = "region failover eu --to us --accept-loss --region-is-stopped --yes";
+    until(|| home.dunlin(fail_over).code == Some(0));
+    run("node wait");
+    pay("early", "bob", "cy");
+    let eu = home.restart(0);
+    until(|| home.dunlin("status").code == Some(0));
+    let folder = run("region restore eu --json").json()["folder"].take();
+    let apply = format!("region apply {}", folder.as_str().expect("a path"));
+    pay("late", "bob", "cy");
+    run("put note new --keyspace late");
+    run("keyspace rename whole renamed");
+
+    assert!(home.dunlin(&apply).expect(2).err.contains("held back"));
+    for _ in 0..2 {
+        home.dunlin(&format!("{apply} --yes")).expect(4);
+        assert_eq!(balances("renamed"), ["90", "110", "100"]);
+        assert_eq!(get("renamed", "film").out, film);
+        for (name, note) in [("early", "old"), ("late", "new")] {
+            assert_eq!(balances(name), ["100", "90", "110"]);
+            assert_eq!(get(name, "note").text().trim(), note);
+            get(name, "gone").expect(3);
+        }
+    }
+    let rest = fs::read_to_string(format!(
+        "{}/late/not-applied.jsonl",
+        folder.as_str().expect("a path")
+    ));
+    assert!(
+        rest.expect("it is there")
+            .contains(r#""key":"ada","reason":"held_back""#)
+    );
+    home.dunlin(&format!("{apply}/late --yes --key-by-key"))
+        .expect(4);
+    assert_eq!(balances("late"), ["90", "90", "110"]);
+    dev.stop();
+    for node in [us, eu] {
+        node.wait_with_output().expect("it ends with its stdin");
+    }
+}
