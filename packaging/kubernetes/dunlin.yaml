@@ -47,7 +47,10 @@ data:
     }
     if [ ! -e node.toml ] && [ -e "$secret/invitation-$number" ]; then
       dunlin node join --address "$POD.dunlin.$NAMESPACE.svc:7400" \
-        --hosts "dunlin-http.$NAMESPACE.svc" --out . "$secret/invitation-$number"
+        --hosts "dunlin-http.$NAMESPACE.svc" --out . "$secret/invitation-$number" || {
+        echo "if this pod has lost its volume, get the invitation from: dunlin node replace ID" >&2
+        exit 1
+      }
     fi
     # A founder has the number of its pod. A node that has joined has the id that it was given.
     id=$number
@@ -175,6 +178,8 @@ spec:
     metadata:
       labels:
         app.kubernetes.io/name: dunlin
+      annotations:
+        kubectl.kubernetes.io/default-container: dunlin
     spec:
       automountServiceAccountToken: false
       enableServiceLinks: false

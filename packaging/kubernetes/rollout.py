@@ -174,7 +174,7 @@ class Rollout:
                     print(f"waiting: {blocked}", flush=True)
                 planned, told = None, str(blocked)
             if time.monotonic() >= end:
-                cause = told or "the pods have not been stable for long enough"
+                cause = told.rstrip(".") or "the pods have not been stable for long enough"
                 raise Blocked(f"{cause}. Fix that, and run this script again")
             time.sleep(POLL_SECONDS)
 
