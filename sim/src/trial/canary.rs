@@ -37,9 +37,8 @@ fn catchers(canary: Canary) -> &'static [Invariant] {
         Canary::LossIsUnderstated | Canary::EmptyVolumeFounds | Canary::RecoveryDropsFastWrite => {
             &[Invariant::WritesLast, Invariant::StaysDeleted]
         }
-        Canary::FailedReadIsDamage | Canary::NoTopologyIsOffered | Canary::TopologyHasNoRoom => {
-            &[Invariant::Recovers]
-        }
+        Canary::FailedReadIsDamage | Canary::NoTopologyIsOffered => &[Invariant::Recovers],
+        Canary::TopologyHasNoRoom => &[Invariant::RemovalsFit],
         Canary::RecoverEvictsStrangers => &[Invariant::RecoverIsRight],
         Canary::RefusalLeavesProposal => &[Invariant::RefusalsHold],
         Canary::ResendGetsNewId => &[Invariant::Linearizable],

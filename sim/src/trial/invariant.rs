@@ -62,6 +62,8 @@ pub(super) enum Invariant {
     OverloadEnds,
     /// What only an old home has acknowledged is exported, and never returns.
     OldHomeStaysOut,
+    /// No topology is too large for the removal of a node.
+    RemovalsFit,
     /// What a restored region had survives the loss of all other regions.
     LastCopyStays,
     /// Applying lost writes undoes no later write, and splits no transaction.
@@ -106,6 +108,7 @@ impl Invariant {
             Self::Serializable => "transactions have no serial order",
             Self::FieldsMerge => "a field is lost or returns without a write of its own (M1)",
             Self::OldHomeStaysOut => "an old home's write returns, or is not exported",
+            Self::RemovalsFit => "a removal does not fit into the topology",
             Self::LastCopyStays => "the last copy of a key is discarded",
             Self::LostWritesAreSafe => "applying the lost writes does harm",
             Self::DeadNodesGo => "a dead node is not removed",

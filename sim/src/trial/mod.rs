@@ -124,7 +124,9 @@ impl Trial {
     /// Plants a bug.
     pub fn with_canary(mut self, canary: Canary) -> Self {
         self.canary = Some(canary);
-        self.preset.is_wide |= canary == Canary::TopologyHasNoRoom;
+        if canary == Canary::TopologyHasNoRoom {
+            (self.preset.is_wide, self.preset.has_regions) = (true, Some(false));
+        }
         let Some(only) = canary::only(canary) else {
             return self.with(canary::needs(canary));
         };

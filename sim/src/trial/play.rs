@@ -158,10 +158,15 @@ impl Cast {
     async fn expect<T>(
         &self,
         what: &str,
-        step: Pin<Box<dyn Future<Output = T> + '_>>,
+        mut step: Pin<Box<dyn Future<Output = T> + '_>>,
     ) -> Option<T> {
-        let allowed = STEP_WITHIN + time_to_copy(&self.journal);
-        let ended = timeout(allowed, step).await.ok();
+        let allowed = time_to_copy(&self.journal);
+        let mut ended = timeout(STEP_WITHIN + allowed, &mut step).await.ok();
+        // A move that a later command began also has to copy the keys inserted until then.
+        let more = self.journal.copy_time.get().saturating_sub(allowed);
+        if ended.is_none() && !more.is_zero() {
+            ended = timeout(more, step).await.ok();
+        }
         if ended.is_none() {
             let how = format!("{what} does not end: {}", what_is_left(&self.journal));
             self.journal.fail(Invariant::Recovers.broken(how));

@@ -45,6 +45,8 @@ pub(super) struct Journal {
     pub(super) is_busy: Cell<bool>,
     /// The number of keys that were inserted beside the workloads.
     pub(super) inserted: Cell<u64>,
+    /// How long `copy_rate` needs for the keys from before the operator's last command.
+    pub(super) copy_time: Cell<Duration>,
     /// Until when the next serial write makes all nodes lose power.
     pub(super) blackout: Cell<Tick>,
     /// The number and the token of a session that waits for another user.
@@ -83,6 +85,7 @@ impl Journal {
             start: Cell::default(),
             is_busy: Cell::default(),
             inserted: Cell::default(),
+            copy_time: Cell::default(),
             blackout: Cell::default(),
             parked: RefCell::default(),
             unplanned: RefCell::default(),

@@ -16,10 +16,14 @@ use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 
 use dunlin_client::Client;
-use dunlin_protocol::{KeyspaceId, KeyspaceSettings, NodeId, Serial, Setting, Status, Version};
+use dunlin_membership::ChangeError;
+use dunlin_protocol::{
+    Change, KeyspaceId, KeyspaceSettings, NodeId, Serial, Setting, Status, Version,
+};
 
 use self::accidents::Accident;
 use self::recovery::Run;
+use super::invariant::Invariant;
 use super::journal::Journal;
 use super::part::Part;
 use super::plan::rule::Rule;
@@ -100,6 +104,9 @@ impl Operator {
     }
 
     fn say(&self, what: impl std::fmt::Display) {
+        self.journal
+            .copy_time
+            .set(super::users::inserts::time_to_copy(&self.journal));
         self.world().note(format!("an operator {what}"));
     }
 
@@ -180,6 +187,12 @@ impl Operator {
         let has_neighbour = holders
             .iter()
             .any(|it| *it != node && world.region_of(*it) == world.region_of(node));
+        if self.journal.plan.is_wide
+            && has_neighbour
+            && holders.len() >= self.journal.plan.layout.founders
+        {
+            return Box::pin(self.remove_from_wide(node)).await;
+        }
         if self.can_strand() && random.chance(0.5) {
             return Box::pin(self.strand(node)).await;
         }
@@ -217,6 +230,26 @@ impl Operator {
                 return world.join(None).await.is_some();
             }
         }
+        true
+    }
+
+    /// Removes a node, which moves partitions of every placement. That must fit into the topology.
+    async fn remove_from_wide(&self, node: usize) -> bool {
+        self.say(format!("removes node {node}"));
+        let leave = self
+            .client
+            .change_members(Change::Leave(NodeId(node as u64)), recovery::TIMEOUT);
+        let too_large = ChangeError::TooLarge(0).to_string();
+        let advice = too_large.split_once(':').map_or("", |it| it.1);
+        if let Some(error) = leave
+            .await
+            .err()
+            .filter(|it| it.to_string().contains(advice))
+        {
+            self.journal.fail(Invariant::RemovalsFit.broken(error));
+            return false;
+        }
+        self.world().leave(node).await;
         true
     }
 
