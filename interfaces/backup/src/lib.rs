@@ -47,7 +47,7 @@ pub use progress::{Counts, Progress};
 pub use prune::{Pruned, Retention, prune};
 pub use restore::{Planned, Restore, RestoreOptions, Start};
 pub use run::{Run, Skipped};
-pub use schedule::{Scheduler, edit_schedules, mark_target, schedules};
+pub use schedule::{Scheduler, edit_schedules, is_target_of, mark_target, schedules};
 pub use store::Store;
 #[cfg(feature = "targets")]
 pub use target::Target;

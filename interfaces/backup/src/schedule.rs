@@ -5,10 +5,13 @@ use std::time::Duration;
 use bytes::Bytes;
 use dunlin_client::{Client, KeyspaceId, Level, Millis, NodeId, Stamp};
 use dunlin_protocol::system::{Attempt, Schedule, Schedules};
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
 use crate::format::{Name, RunName, ScheduleName};
 use crate::{Backup, BackupOptions, Error, Identity, Progress, Retention, Store};
+
+/// How long a target may be silent before a node leaves it to the others.
+const HANG_TIMEOUT: Duration = Duration::from_secs(40);
 
 /// Makes the checks and runs that are due for a node.
 pub struct Scheduler<'a> {
@@ -49,8 +52,9 @@ pub async fn edit_schedules<T: Send>(
     let system = client.in_keyspace("system");
     let change = |record: Option<Bytes>| {
         let mut all = Schedules::from_bytes(&record.unwrap_or_default());
+        all.changed = None;
         result = Some(edit(&mut all));
-        (!all.0.is_empty()).then(|| Bytes::from(all.to_bytes()))
+        (all != Schedules::default()).then(|| Bytes::from(all.to_bytes()))
     };
     system.update(Schedules::KEY, change).await?;
     Ok(result.expect("an update calls its function"))
@@ -71,6 +75,14 @@ pub async fn mark_target(store: &Store, schedule: &Schedule) -> Result<(), Error
     store.put(ScheduleName(schedule.id), Vec::new()).await
 }
 
+/// Returns whether a target is that of a schedule, whatever its name.
+///
+/// # Errors
+/// Fails if the store does.
+pub async fn is_target_of(store: &Store, schedule: &Schedule) -> Result<bool, Error> {
+    store.exists(&ScheduleName(schedule.id).path()).await
+}
+
 impl Scheduler<'_> {
     /// Makes all checks that are due, and at most one run.
     ///
@@ -84,9 +96,10 @@ impl Scheduler<'_> {
             }
             read => read?,
         };
-        for (target, schedule) in &all.0 {
+        for (target, schedule) in &all.by_target {
             if schedule.needs_check(self.node, self.now()) {
-                let checked = Box::pin(self.check(target, schedule)).await;
+                let checked = timeout(HANG_TIMEOUT, Box::pin(self.check(target, schedule))).await;
+                let checked = checked.unwrap_or_else(|_| Err(hangs()));
                 let check = Attempt::new(self.now(), checked.err());
                 let topology = self.client.topology();
                 let replicas = topology.partition_of(KeyspaceId::SYSTEM, Schedules::KEY);
@@ -101,7 +114,7 @@ impl Scheduler<'_> {
             }
         }
         // A schedule whose runs take longer than its period must not starve the others.
-        let mut all = Vec::from_iter(&all.0);
+        let mut all = Vec::from_iter(&all.by_target);
         all.sort_by_key(|(_, it)| it.last.as_ref().map(|(_, last)| last.at));
         for (target, schedule) in all {
             let began = self.now();
@@ -118,7 +131,10 @@ impl Scheduler<'_> {
             let ended = tokio::select! {
                 biased;
                 ended = Box::pin(self.run(target, schedule, true)) => ended,
-                () = Box::pin(self.renew(target, schedule.id)) => return Ok(()),
+                lost = Box::pin(self.keep_claim(target, schedule)) => match lost {
+                    Some(error) => Err(error),
+                    None => return Ok(()),
+                },
             };
             let run = Attempt::new(if ended.is_ok() { began } else { self.now() }, ended.err());
             if let Some(error) = &run.error {
@@ -141,21 +157,45 @@ impl Scheduler<'_> {
         id: Stamp,
         edit: impl Fn(&mut Schedule) -> T + Send + Sync,
     ) -> Result<Option<T>, Error> {
-        let edit = |all: &mut Schedules| all.0.get_mut(target).filter(|it| it.id == id).map(&edit);
+        let edit = |all: &mut Schedules| {
+            all.by_target
+                .get_mut(target)
+                .filter(|it| it.id == id)
+                .map(&edit)
+        };
         Box::pin(edit_schedules(self.client, edit)).await
     }
 
-    /// Renews the claim, until the schedule is gone or another node has taken over.
-    async fn renew(&self, target: &str, id: Stamp) {
+    /// Renews the claim. Returns whether the schedule still exists, and the node has it.
+    async fn renew(&self, target: &str, id: Stamp) -> Result<bool, Error> {
+        let renew = |it: &mut Schedule| {
+            let own = it.claim.as_mut().filter(|(node, _)| *node == self.node);
+            own.map(|(_, at)| *at = self.now())
+        };
+        Ok(self.edit(target, id, renew).await?.flatten().is_some())
+    }
+
+    /// Keeps renewing the claim until it is lost, or until the target hangs, which is an error.
+    async fn keep_claim(&self, target: &str, schedule: &Schedule) -> Option<Error> {
+        let store = match (self.open)(target, schedule) {
+            Ok(store) => store,
+            Err(error) => return Some(error),
+        };
+        let mut answered = Instant::now();
         loop {
-            sleep(Schedule::CLAIM_TTL / 3).await;
-            let renew = |it: &mut Schedule| {
-                let own = it.claim.as_mut().filter(|(node, _)| *node == self.node);
-                own.map(|(_, at)| *at = self.now())
-            };
+            sleep(Schedule::CLAIM_TTL / 4).await;
             // The run may succeed although `system` has lost its quorum.
-            if let Ok(None | Some(None)) = self.edit(target, id, renew).await {
-                return;
+            if let Ok(false) = self.renew(target, schedule.id).await {
+                return None;
+            }
+            let probe = is_target_of(&store, schedule);
+            if timeout(Schedule::CLAIM_TTL / 4, Box::pin(probe))
+                .await
+                .is_ok()
+            {
+                answered = Instant::now();
+            } else if answered.elapsed() > HANG_TIMEOUT {
+                return Some(hangs());
             }
         }
     }
@@ -178,7 +218,7 @@ impl Scheduler<'_> {
     /// Saves the keyspaces that have a quorum, although `system` has none. The schedule may be
     /// outdated, so nothing is pruned.
     async fn run_without_quorum(&self) -> Result<(), Error> {
-        for (target, schedule) in &schedules(self.client, Level::One).await?.0 {
+        for (target, schedule) in &schedules(self.client, Level::One).await?.by_target {
             let run = async {
                 let runs = self
                     .check(target, schedule)
@@ -218,6 +258,11 @@ impl Scheduler<'_> {
         let ended = Box::pin(backup.once()).await;
         Box::pin(progress.end_hold(self.client)).await;
         progress.take_notes().into_iter().for_each(self.log);
+        // The operator may just have changed the schedule, in order to keep some run.
+        let prunes = prunes
+            && retry_briefly(|| self.renew(target, schedule.id))
+                .await
+                .unwrap_or(false);
         // Without a new run, the target may belong to another cluster.
         if let Some(run) = ended
             .as_ref()
@@ -245,6 +290,13 @@ impl Scheduler<'_> {
             ));
         }
         ended.map(drop)
+    }
+}
+
+fn hangs() -> Error {
+    Error::Store {
+        action: "use the target".to_owned(),
+        reason: format!("it has not answered for {HANG_TIMEOUT:?}"),
     }
 }
 

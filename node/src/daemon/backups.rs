@@ -58,7 +58,7 @@ pub(super) async fn run(
             .and_then(|it| it.member(config.id).map(|it| it.weight));
         if own == Some(0)
             && schedules
-                .0
+                .by_target
                 .values()
                 .all(|it| !it.needs_check(config.id, now))
         {

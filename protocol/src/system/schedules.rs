@@ -18,10 +18,16 @@ const BACKOFF: Duration = Duration::from_secs(30);
 /// How much longer the node of a failed run waits, so that another one tries first.
 const HANDICAP: Duration = Duration::from_secs(15);
 
-/// The record with all schedules, by the names of their targets.
+/// The record with all schedules.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
-#[serde(transparent)]
-pub struct Schedules(pub BTreeMap<String, Schedule>);
+#[serde(default)]
+#[non_exhaustive]
+pub struct Schedules {
+    /// The schedules, by the names of their targets.
+    pub by_target: BTreeMap<String, Schedule>,
+    /// The target whose schedule this write sets or removes, for the audit log.
+    pub changed: Option<String>,
+}
 
 /// How one target gets its runs, and what became of them.
 #[derive(Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
@@ -97,9 +103,17 @@ impl Schedules {
         rmp_serde::to_vec_named(self).expect("memory takes every record")
     }
 
+    /// Sets or removes a schedule, and returns the earlier one.
+    pub fn replace(&mut self, target: &str, new: Option<Schedule>) -> Option<Schedule> {
+        let (is_set, earlier) = (new.is_some(), self.by_target.remove(target));
+        self.by_target.extend(new.map(|it| (target.to_owned(), it)));
+        self.changed = (is_set || earlier.is_some()).then(|| target.to_owned());
+        earlier
+    }
+
     /// Returns whether a node has a check or a run to make.
     pub fn have_work(&self, node: NodeId, now: Millis) -> bool {
-        let mut all = self.0.values();
+        let mut all = self.by_target.values();
         all.any(|it| it.needs_check(node, now) || it.is_due(node, now))
     }
 }

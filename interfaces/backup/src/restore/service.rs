@@ -19,7 +19,8 @@ impl Restore {
     pub(super) async fn plan_service(&mut self, saved: Option<Service>) -> Result<(), Error> {
         let note = |text| self.progress.note(text);
         let system = self.client.in_keyspace("system");
-        if retry(|| system.get(Schedules::KEY)).await?.is_none() {
+        let record = retry(|| system.get(Schedules::KEY)).await?;
+        if record.is_none_or(|it| Schedules::from_bytes(&it.value).by_target.is_empty()) {
             note("this cluster has no scheduled backups: afterwards, run `dunlin backup schedule` with a new target".to_owned());
         }
         let Some(mut service) = saved else {

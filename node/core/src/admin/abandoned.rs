@@ -305,9 +305,12 @@ fn lost(
     let may_be_collected =
         current.is_zero() && now.since(failed_at) > dunlin_protocol::Times::default().grace / 2;
     let is_unclear = records.len() > 1 || current.wall() >= failed_at || may_be_collected;
+    let is_serial = views.iter().any(View::is_serial);
     let write = |it: &&RecordView| {
-        let matters = !it.head.version.is_zero() && (is_live || it.head.is_live(now));
         let needs_review = is_unclear || current > it.head.version;
+        // If both sides have deleted a serial key, two transactions may have consumed it.
+        let has_effect = is_live || it.head.is_live(now) || is_serial && needs_review;
+        let matters = !it.head.version.is_zero() && has_effect;
         // Together, the two name a tombstone, or a key that was never written.
         let absent = (!is_live).then_some(Condition::Absent);
         let conditions = absent.into_iter().chain([Condition::Version(current)]);
@@ -321,7 +324,7 @@ fn lost(
                 .filter(|_| it.head.is_live(now))
                 .unwrap_or(Content::Tombstone),
             needs_review,
-            is_serial: views.iter().any(View::is_serial),
+            is_serial,
             conditions: conditions.filter(|_| !needs_review).collect(),
         })
     };

@@ -159,7 +159,7 @@ impl KeyspaceLoss {
             (incomplete > 0 || it.is_restoring && loses_quorum).then(|| {
                 format!(
                     "The region {region:?} has an older copy: afterwards, run \
-                     `dunlin region restore {region:?}` and import its files"
+                     `dunlin region restore {region:?}` and `dunlin region apply`"
                 )
             })
         });

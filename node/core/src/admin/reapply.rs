@@ -3,13 +3,13 @@
 //! A write is applied only while its key is unchanged. Nothing tells which writes once formed a
 //! transaction, so all those to serial keys are applied together or held back together.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
 use dunlin_client::{Client, Error, Write, boxed, join_all, retry};
 use dunlin_protocol::transaction::{ITEM_BYTES, MAX_BYTES, MAX_KEYS};
-use dunlin_protocol::{Attributes, Condition, Key, Level, Millis, Status};
+use dunlin_protocol::{Attributes, Condition, Key, KeyspaceId, Level, Millis, Status, Times};
 
 use super::abandoned::LostWrite;
 
@@ -37,6 +37,8 @@ pub enum Fate {
     Present,
     /// Somebody has changed the key.
     Changed,
+    /// The key is absent, but may have been written and deleted since, without a trace.
+    TooLate,
     /// It may belong to a transaction of which another part cannot be applied.
     HeldBack,
 }
@@ -49,8 +51,10 @@ pub struct Reapplication {
     is_whole: bool,
     /// Whether the operator has said that they may be split.
     splits: bool,
-    present: BTreeSet<Key>,
-    changed: BTreeSet<Key>,
+    /// Until when a delete since the export would still have its tombstone.
+    until: Millis,
+    /// The writes that are not applied, unless they are held back.
+    others: BTreeMap<Key, Fate>,
     /// The writes of the next transaction, and their size.
     step: (Vec<Redo>, usize),
 }
@@ -84,6 +88,13 @@ impl Redo {
     }
 }
 
+/// Returns until when a key that is deleted from now on is sure to have a tombstone.
+pub async fn safe_until(client: &Client, keyspace: KeyspaceId) -> Result<Millis, Error> {
+    let kept = retry(|| client.kept()).await?.1.get(&keyspace).copied();
+    let kept = kept.map_or(Times::default().grace, Duration::from_millis);
+    Ok(retry(|| client.confirm_time()).await? + kept.mul_f64(0.9))
+}
+
 /// Returns how many atomic steps these writes to serial keys take.
 pub fn steps(writes: impl Iterator<Item = Redo>) -> usize {
     let (mut steps, mut last) = (0, (MAX_KEYS, 0));
@@ -101,14 +112,15 @@ pub fn steps(writes: impl Iterator<Item = Redo>) -> usize {
 
 impl Reapplication {
     /// `is_whole` is false if the export needs a review of any serial key, has met an open
-    /// transaction, or lacks a node. With `splits`, each write is applied on its own.
-    pub fn new(client: Client, is_whole: bool, splits: bool) -> Self {
+    /// transaction, or lacks a node. With `splits`, each write is applied on its own. `until` is
+    /// what [`safe_until`] returned when the export began.
+    pub fn new(client: Client, is_whole: bool, splits: bool, until: Millis) -> Self {
         Self {
             client,
             is_whole,
             splits,
-            present: BTreeSet::new(),
-            changed: BTreeSet::new(),
+            until,
+            others: BTreeMap::new(),
             step: Default::default(),
         }
     }
@@ -120,8 +132,7 @@ impl Reapplication {
         for (write, fate) in writes.iter().zip(fates) {
             match fate? {
                 Fate::Apply => continue,
-                Fate::Present => self.present.insert(write.key.clone()),
-                _ => self.changed.insert(write.key.clone()),
+                fate => self.others.insert(write.key.clone(), fate),
             };
             // An equal value proves nothing: another transaction may have led to it.
             self.is_whole &= !write.is_serial;
@@ -131,10 +142,8 @@ impl Reapplication {
 
     /// Returns what the checks so far mean for a write.
     pub fn fate(&self, write: &Redo) -> Fate {
-        if self.present.contains(&write.key) {
-            Fate::Present
-        } else if self.changed.contains(&write.key) {
-            Fate::Changed
+        if let Some(fate) = self.others.get(&write.key) {
+            *fate
         } else if write.is_serial && !self.is_whole && !self.splits {
             Fate::HeldBack
         } else {
@@ -155,7 +164,7 @@ impl Reapplication {
         let sent = join_all(sent.collect()).await;
         for (write, is_applied) in single.into_iter().zip(sent) {
             if !is_applied? {
-                self.changed.insert(write.key.clone());
+                self.others.insert(write.key.clone(), Fate::Changed);
             }
         }
         for write in together {
@@ -251,7 +260,8 @@ impl Reapplication {
             *it == Condition::Version(version) || *it == Condition::Absent && !is_live
         };
         if !write.conditions.is_empty() && write.conditions.iter().all(holds) {
-            return Ok(Fate::Apply);
+            let is_late = version.is_zero() && self.client.cluster_time() > Some(self.until);
+            return Ok(if is_late { Fate::TooLate } else { Fate::Apply });
         }
         let is_present = match self.live(write) {
             None => !is_live,

@@ -6,6 +6,9 @@ use std::path::Path;
 use dunlin_client::{Client, ClusterSetting::TlsRevoked, Context, SettingChange, Status};
 use dunlin_node::transport::tls::fields_of;
 use dunlin_protocol::forms::{read_pem, unquote};
+use dunlin_protocol::x509::Fields;
+use rustls::pki_types::CertificateDer;
+use rustls::pki_types::pem::PemObject;
 
 use crate::cli::context::{find, with_client};
 use crate::cli::failure::Failure;
@@ -38,22 +41,41 @@ impl Revoke {
     fn entry(&self) -> Result<String, Failure> {
         let (text, file) = (unquote(&self.client), Path::new(&self.client));
         if !text.contains(['.', '/']) {
-            let entry = TlsRevoked.normalize(text).map_err(Failure::usage)?;
+            let text = match text.strip_prefix("serial:") {
+                Some(digits) => format!("serial:{}", digits.replace(':', "")),
+                None => text.trim_start_matches("certificate:").to_owned(),
+            };
+            let entry = TlsRevoked.normalize(&text).map_err(Failure::usage)?;
             if entry.is_empty() || entry.contains(',') {
                 return Err(Failure::usage("name exactly one client"));
             }
             return Ok(entry);
         }
-        let pem = File::open(file).and_then(read_pem);
+        let pem = Context::load(file)
+            .map(|it| it.cert)
+            .or_else(|_| File::open(file).and_then(read_pem));
         let pem = pem.map_err(|e| Failure::local(format!("cannot read {text}: {e}")))?;
-        let cert = Context::load(file).map_or(pem, |it| it.cert);
-        match fields_of(&cert) {
-            Ok(fields) if fields.is_node() => Err(Failure::usage(format!(
+        let chain = CertificateDer::pem_slice_iter(pem.as_bytes()).flatten();
+        let chain = Vec::from_iter(chain.filter_map(|it| Fields::of_der(&it)));
+        // The name of an issuer ends with its common name, after the length of that.
+        let issues = |ca: &Fields, other: &Fields| {
+            other
+                .issuer
+                .ends_with(&[&[ca.name.len() as u8], ca.name.as_bytes()].concat())
+        };
+        match Vec::from_iter(
+            chain
+                .iter()
+                .filter(|ca| !chain.iter().any(|it| issues(ca, it))),
+        )[..]
+        {
+            [own] if own.is_node() => Err(Failure::usage(format!(
                 "{text} belongs to a node: remove that node, and replace the CA (docs/security.md#replacing-the-ca)"
             ))),
-            Ok(fields) => Ok(fields.serial),
-            Err(error) => Err(Failure::usage(format!(
-                "{text} is no certificate or context file: {error}"
+            [own] => Ok(own.serial.clone()),
+            ref all => Err(Failure::usage(format!(
+                "{text} has {} client certificates: name a context file, or a PEM file with one",
+                all.len()
             ))),
         }
     }
@@ -87,9 +109,16 @@ impl Revoke {
             format!("{entry} is no longer revoked")
         } else {
             say(
-                "note: tokens that this client has created stay valid. A cluster admin may also have read the issuer's key, which only a new CA locks out",
+                "note: tokens, invitations and backup schedules that this client has created stay. A cluster admin may also have read the issuer's key, which only a new CA locks out",
             );
-            format!("{entry} is revoked")
+            format!(
+                "certificates with exactly the {} {entry} are revoked",
+                if entry.contains(':') {
+                    "number"
+                } else {
+                    "name"
+                }
+            )
         };
         output.result(
             &line,

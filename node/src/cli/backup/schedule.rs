@@ -4,7 +4,7 @@ use std::os::unix::process::CommandExt;
 use std::process::Command;
 use std::time::Duration;
 
-use dunlin_backup::{Scheduler, Target, edit_schedules, mark_target, schedules, utc};
+use dunlin_backup::{Scheduler, Target, edit_schedules, is_target_of, mark_target, schedules, utc};
 use dunlin_client::{Client, KeyspaceId, Level, Millis, NodeId, Status};
 use dunlin_protocol::Version;
 use dunlin_protocol::forms::{format_duration, printable};
@@ -123,7 +123,11 @@ pub(super) async fn run(common: &Common, task: Task, output: &mut Output) -> Res
     with_client(common, async |client| match task {
         Task::List => list(client, output).await,
         Task::Off(target) => {
-            if edit_schedules(client, |all| all.0.remove(&target)).await?.is_none() {
+            let real = |name: &str| std::fs::canonicalize(name).ok();
+            let is_same = |name: &&String| **name == target || real(name).is_some() && real(name) == real(&target);
+            let all = schedules(client, Level::Quorum).await?.by_target;
+            let target = all.keys().find(is_same).unwrap_or(&target).clone();
+            if edit_schedules(client, |all| all.replace(&target, None)).await?.is_none() {
                 let message = format!("{target} has no schedule: `dunlin backup schedule` lists them");
                 return Err(Failure::new(Status::NotFound, message));
             }
@@ -173,13 +177,26 @@ async fn set(
         ));
     }
     // This fails without the rights, before the target is touched.
-    schedules(client, Level::Quorum).await?;
-    schedule.id = client.draw_op_id();
+    let all = schedules(client, Level::Quorum).await?.by_target;
+    if all.get(&target).is_some_and(|it| it.identity.is_some()) && schedule.identity.is_none() {
+        return Err(Failure::usage(format!(
+            "the backups to {target} are encrypted: pass --identity, or first remove the schedule with --off"
+        )));
+    }
     place.warn();
-    mark_target(&place.target.create()?, &schedule).await?;
+    let store = place.target.create()?;
+    for (name, other) in all.iter().filter(|(name, _)| **name != target) {
+        if is_target_of(&store, other).await? {
+            return Err(Failure::usage(format!(
+                "{target} has a schedule under the name {name}, which would prune its runs: use that name, or remove that schedule with --off"
+            )));
+        }
+    }
+    schedule.id = client.draw_op_id();
+    mark_target(&store, &schedule).await?;
     let replace = |all: &mut Schedules| {
-        let fits = all.0.len() < Schedules::MAX || all.0.contains_key(&target);
-        fits.then(|| all.0.insert(target.clone(), schedule.clone()))
+        let fits = all.by_target.len() < Schedules::MAX || all.by_target.contains_key(&target);
+        fits.then(|| all.replace(&target, Some(schedule.clone())))
     };
     let Some(earlier) = edit_schedules(client, replace).await? else {
         let most = Schedules::MAX;
@@ -207,11 +224,7 @@ async fn set(
     };
     let able = Vec::from_iter(nodes.iter().filter(|it| has_access(it.id)));
     if able.is_empty() && !checked.checks.is_empty() {
-        let undo = |all: &mut Schedules| match earlier.clone() {
-            Some(earlier) => all.0.insert(target.clone(), earlier),
-            None => all.0.remove(&target),
-        };
-        edit_schedules(client, undo).await?;
+        edit_schedules(client, |all| all.replace(&target, earlier.clone())).await?;
         let failure = Failure::local(format!(
             "no node can use {target}, so the schedule is not changed"
         ));
@@ -264,7 +277,7 @@ async fn await_schedule(
     loop {
         match schedules(client, Level::Quorum)
             .await
-            .map(|mut it| it.0.remove(target))
+            .map(|mut it| it.by_target.remove(target))
         {
             Ok(Some(schedule)) if schedule.id == own.id => {
                 if is_reached(&schedule) {
@@ -285,13 +298,14 @@ async fn await_schedule(
 }
 
 async fn list(client: &Client, output: &mut Output) -> Result<(), Failure> {
-    let Schedules(all) = match schedules(client, Level::Quorum).await {
+    let all = match schedules(client, Level::Quorum).await {
         Err(error) if error.status().is_transient() => {
             say("warning: `system` has no quorum, so the list may be outdated");
             schedules(client, Level::One).await?
         }
         read => read?,
     };
+    let all = all.by_target;
     let now = client.cluster_time().unwrap_or_default();
     if output.is_json() || all.is_empty() {
         let listed = all.iter().map(|(target, it)| to_json(target, it, now));
@@ -317,6 +331,7 @@ async fn list(client: &Client, output: &mut Output) -> Result<(), Failure> {
             } else {
                 it.keyspaces.join(",")
             },
+            if it.identity.is_some() { "yes" } else { "no" }.to_owned(),
             it.complete.map_or("never".to_owned(), utc),
             it.runner(now)
                 .map_or("-".to_owned(), |node| format!("node {node}")),
@@ -327,6 +342,7 @@ async fn list(client: &Client, output: &mut Output) -> Result<(), Failure> {
         "EVERY",
         "KEEPS",
         "KEYSPACES",
+        "ENCRYPTED",
         "LAST COMPLETE",
         "RUNNING",
     ];
@@ -346,8 +362,7 @@ pub(crate) fn problems(
     now: Millis,
 ) -> impl Iterator<Item = String> {
     let age = schedule.age(now);
-    let is_late =
-        age > 2 * schedule.period + 4 * Schedule::CLAIM_TTL && schedule.runner(now).is_none();
+    let is_late = age > 2 * schedule.period + 4 * Schedule::CLAIM_TTL;
     let late = is_late.then(|| {
         format!(
             "no complete run for {}",

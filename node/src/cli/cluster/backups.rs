@@ -60,7 +60,7 @@ impl Ages {
 
     pub(super) fn print(&self, topology: &Topology, output: &mut Output) -> Result<(), Failure> {
         self.print_ages(topology, output)?;
-        for (target, it) in &self.schedules.0 {
+        for (target, it) in &self.schedules.by_target {
             schedule::problems(target, it, self.now).try_for_each(|it| output.line(it))?;
         }
         let failed = self
@@ -94,7 +94,7 @@ impl Ages {
             |(name, it)| json!({"keyspace": name, "code": it.code, "began_at_millis": it.began.0}),
         );
         object.insert("failed_backups".to_owned(), failed.collect());
-        let schedules = self.schedules.0.iter();
+        let schedules = self.schedules.by_target.iter();
         let schedules = schedules.map(|(target, it)| schedule::to_json(target, it, self.now));
         object.insert("backup_schedules".to_owned(), schedules.collect());
         let shown = object.get_mut("keyspaces").and_then(Value::as_array_mut);

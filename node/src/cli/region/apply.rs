@@ -21,6 +21,8 @@ use crate::cli::terminal::question::ask;
 
 /// Maximum number of writes in flight.
 const BATCH: usize = 64;
+const UNFINISHED: &str =
+    "Some writes may be applied. Remove the cause, and run the command again to see what is left";
 /// The file that lists what a run has left out.
 const NOT_APPLIED: &str = "not-applied.jsonl";
 
@@ -78,23 +80,31 @@ pub(super) async fn run(
             return Err(Failure::local("nothing was changed"));
         }
         let progress = Progress::new(common.json, "writes");
+        let mut failures = Vec::new();
         for export in &mut all {
-            let applied = tokio::select! {
+            let name = export.client.keyspace().to_owned();
+            tokio::select! {
                 biased;
-                applied = Box::pin(export.apply(&progress)) => applied,
-                () = common.interrupted() => Err(Failure::local("interrupted")),
-            };
-            applied.map_err(|it| {
-                it.advice("Some writes may be applied. Run the command again to see what is left")
-            })?;
+                applied = Box::pin(export.apply(&progress)) => failures.extend(applied.err().map(|it| (name, it))),
+                () = common.interrupted() => return Err(Failure::local("interrupted").advice(UNFINISHED)),
+            }
         }
         progress.finish();
+        for (name, failure) in &failures {
+            say(&format!("warning: `{name}` is unfinished: {failure}"));
+        }
+        if let Some((_, failure)) = failures.pop() {
+            return Err(failure.advice(UNFINISHED));
+        }
     }
     let (mut applied, mut left, mut listed) = (0, 0, Vec::new());
     for export in &all {
         let counts = export.counts()?;
         let count = |fate| counts.get(&fate).copied().unwrap_or(0);
-        let own = count(Fate::Changed) + count(Fate::HeldBack) + export.summary.review_writes;
+        let own = count(Fate::Changed)
+            + count(Fate::TooLate)
+            + count(Fate::HeldBack)
+            + export.summary.review_writes;
         (applied, left) = (applied + count(Fate::Apply), left + own);
         if !task.dry_run {
             export.list_rest()?;
@@ -104,6 +114,7 @@ pub(super) async fn run(
             "applied": count(Fate::Apply),
             "present": count(Fate::Present),
             "changed": count(Fate::Changed),
+            "too_late": count(Fate::TooLate),
             "held_back": count(Fate::HeldBack),
             "review": export.summary.review_writes,
         }));
@@ -187,6 +198,7 @@ impl Export {
                 client.clone(),
                 summary.incomplete.is_none(),
                 task.key_by_key,
+                summary.safe_until_millis,
             );
             all.push(Self {
                 folder,
@@ -260,12 +272,18 @@ impl Export {
             .flatten()
             .filter(|it| it.0.2.is_serial && it.1 == Fate::Apply);
         let steps = steps(serial.map(|it| it.0.2));
+        if let late @ 1.. = count(Fate::TooLate) {
+            say(&format!(
+                "warning: {} in `{name}` may have been written and deleted since the export, which is older than their tombstones would be. To create them anyway, use `dunlin import`",
+                counted(late, "key")
+            ));
+        }
         if count(Fate::HeldBack) > 0 {
             let why = self
                 .summary
                 .incomplete
                 .as_deref()
-                .unwrap_or("a serial key was changed since the export");
+                .unwrap_or("a serial key may have changed since the export");
             say(&printable(&format!(
                 "warning: the writes to serial keys in `{name}` are held back, because {why}, and nothing tells which of them formed a transaction. If the keyspace has no transactions, or an interrupted run has applied the others, add --key-by-key"
             )));
@@ -321,6 +339,7 @@ impl Export {
             let reason = match fate {
                 Fate::Apply | Fate::Present => continue,
                 Fate::Changed => "changed",
+                Fate::TooLate => "too_late",
                 Fate::HeldBack => "held_back",
             };
             let (field, key) = key_field(&write.key);

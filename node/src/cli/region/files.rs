@@ -32,6 +32,8 @@ pub(super) struct Summary {
     pub(super) keyspace_id: KeyspaceId,
     /// The number of writes in the files for a review.
     pub(super) review_writes: u64,
+    /// Until when the absence of a key shows that nobody has written it.
+    pub(super) safe_until_millis: Millis,
     /// Why the writes to serial keys may not make up whole transactions.
     pub(super) incomplete: Option<String>,
     pub(super) serial_keys_base64: BTreeSet<String>,

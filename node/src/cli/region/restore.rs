@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use dunlin_client::{Client, NodeId};
 use dunlin_durable::Kind;
 use dunlin_node::admin::abandoned::Abandoned;
+use dunlin_node::admin::reapply::safe_until;
 use dunlin_protocol::forms::{printable, unquote};
 use dunlin_protocol::{Content, Status};
 use serde_json::json;
@@ -93,7 +94,7 @@ pub(super) async fn run(
             .and_then(|it| Some(it.parent()?.parent()?.to_string_lossy().into_owned()));
         if let Some(folder) = &folder {
             say(&format!(
-                "note: to apply them, run `dunlin region apply {}`. `import` and `batch` also read the files, but may split a transaction",
+                "note: to apply them, run `dunlin region apply {}` within two hours. `import` and `batch` also read the files, but may split a transaction",
                 shlex::try_quote(folder).unwrap_or(folder.into())
             ));
         } else if task.without_node.is_empty() && !output.is_json() {
@@ -150,6 +151,7 @@ async fn export(
             cluster: client.topology().cluster.to_string(),
             keyspace_id: keyspace.id,
             review_writes: 0,
+            safe_until_millis: safe_until(client, keyspace.id).await?,
             incomplete: task
                 .without_node
                 .first()

@@ -36,7 +36,7 @@ pub(super) async fn read(meter: Meter, metrics: &Metrics) -> Records {
 
 pub(super) fn write(page: &mut Page, node: &NodeMetrics, (record, schedules): &Records) {
     let each = |value: fn(&Schedule, Millis) -> f64| {
-        let all = schedules.0.iter();
+        let all = schedules.by_target.iter();
         all.map(move |(target, it)| (vec![("target", label(target))], value(it, node.time)))
     };
     page.gauges(

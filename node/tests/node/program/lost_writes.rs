@@ -22,6 +22,14 @@ fn lost_writes_spare_later_ones_and_split_no_transaction() {
         |keyspace| ["ada", "bob", "cy"].map(|it| get(keyspace, it).text().trim().to_owned());
     // The new home changes `early` before the export, and `late` after it.
     let keyspaces = ["whole", "early", "late"];
+    let redeem = |key: &str| {
+        let items = format!(
+            "{{\"op\": \"delete\", \"key\": \"coupon\", \"if_present\": true}}\n{{\"op\": \"put\", \"key\": \"{key}\", \"value\": \"50\"}}"
+        );
+        home.pipe(&items, "transact --keyspace once").expect(0);
+    };
+    run("keyspace create once --replicas eu=1,us=1 --serial eu");
+    run("put coupon 50 --keyspace once --level all");
     for name in keyspaces {
         run(&format!(
             "keyspace create {name} --replicas eu=1,us=1 --serial eu"
@@ -38,6 +46,7 @@ fn lost_writes_spare_later_ones_and_split_no_transaction() {
         run(&format!("put note old --keyspace {name}"));
         run(&format!("delete gone --keyspace {name}"));
     }
+    redeem("ada");
     run("put film --file film --keyspace whole");
     dev.kill(0);
     let us = home.restart(1);
@@ -45,6 +54,7 @@ fn lost_writes_spare_later_ones_and_split_no_transaction() {
     until(|| home.dunlin(fail_over).code == Some(0));
     run("node wait");
     pay("early", "bob", "cy");
+    redeem("bob");
     let eu = home.restart(0);
     until(|| home.dunlin("status").code == Some(0));
     let folder = run("region restore eu --json").json()["folder"].take();
@@ -53,9 +63,18 @@ fn lost_writes_spare_later_ones_and_split_no_transaction() {
     run("put note new --keyspace late");
     run("keyspace rename whole renamed");
 
+    let summary = format!("{}/early/summary.json", folder.as_str().expect("a path"));
+    let text = fs::read_to_string(&summary).expect("it is there");
+    let old = text.replace("\"safe_until_millis\":", "\"safe_until_millis\":1,\"was\":");
+    fs::write(&summary, old).expect("it is written");
+    let plan = run(&format!("{apply}/early --dry-run --json")).json();
+    assert_eq!(plan["keyspaces"][0]["too_late"], 1);
+    fs::write(&summary, text).expect("it is written");
+
     assert!(home.dunlin(&apply).expect(2).err.contains("held back"));
     for _ in 0..2 {
         home.dunlin(&format!("{apply} --yes")).expect(4);
+        get("once", "ada").expect(3);
         assert_eq!(balances("renamed"), ["90", "110", "100"]);
         assert_eq!(get("renamed", "film").out, film);
         for (name, note) in [("early", "old"), ("late", "new")] {

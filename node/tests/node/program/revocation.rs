@@ -21,7 +21,9 @@ fn a_revoked_certificate_stays_out_and_a_lost_context_is_made_again() {
     home.dunlin("--context laptop.toml certificate revoke laptop")
         .expect(2);
     home.dunlin("certificate revoke d/n1/cert.pem").expect(2);
-    home.dunlin("certificate revoke laptop").expect(0);
+    home.dunlin("certificate revoke d/ca.pem").expect(2);
+    home.dunlin("certificate revoke certificate:laptop")
+        .expect(0);
     home.dunlin("certificate revoke old.toml").expect(0);
     while !watch.said().contains("revoked") {}
     home.dunlin("context create laptop --out again.toml")

@@ -8,7 +8,7 @@ use std::time::Duration;
 use dunlin_client::{Client, Error};
 use dunlin_node_core::admin::abandoned::LostWrite;
 use dunlin_node_core::admin::reapply::{Fate, Reapplication, Redo};
-use dunlin_protocol::{Consistency, Level};
+use dunlin_protocol::{Consistency, Level, Millis};
 
 use super::Operator;
 use super::recovery::TIMEOUT;
@@ -119,7 +119,8 @@ impl Drill {
         let before = (read(DRILL).await, sum().await);
         for folder in folders {
             let run = async || -> Result<_, Error> {
-                let mut work = Reapplication::new(client.clone(), folder.is_whole, false);
+                let mut work =
+                    Reapplication::new(client.clone(), folder.is_whole, false, Millis::MAX);
                 work.check(&folder.writes).await?;
                 work.apply(&folder.writes).await?;
                 work.finish().await.map(|()| work)

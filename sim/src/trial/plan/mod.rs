@@ -123,7 +123,8 @@ impl Plan {
             inserts: 0,
             collects,
             is_long,
-            is_wide: preset.is_wide || seed.fork("wide", 0).chance(0.01) && !is_long,
+            is_wide: preset.is_wide
+                || seed.fork("wide", 0).chance(0.005) && !collects && !is_absent,
         };
         // At the lowest rate, 50 keys a batch are twice what a replica can list.
         let (rate, inserts) = seed.fork("pace", 0).weighted(&[

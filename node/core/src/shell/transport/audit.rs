@@ -165,6 +165,16 @@ impl Audit {
             }
             (system::TOKENS, _) => Some((whole("tokens.write"), Record::Secret)),
             (system::S3_SEED, _) => Some((whole("s3-seed.write"), Record::Secret)),
+            (system::Schedules::KEY, Mutation::Put { value, .. }) => {
+                let all = system::Schedules::from_bytes(value);
+                // Nodes write the record too, to take turns.
+                let target = all.changed?;
+                let action = all
+                    .by_target
+                    .get(&target)
+                    .map_or("backup.unschedule", |_| "backup.schedule");
+                Some((vec![Entry::new(action, target, "")], Record::Secret))
+            }
             (system::ISSUER, _) => Some((whole("issuer.write"), Record::Secret)),
             (system::INVITATIONS, _) => Some((whole("invitations.write"), Record::Secret)),
             _ => None,

@@ -31,6 +31,8 @@ fn scheduled_backups_are_pruned_and_outlive_the_node_that_makes_them() {
     ] {
         home.dunlin(line).expect(0);
     }
+    refused("saved --keep 1d", 2, "are encrypted");
+    refused("saved/../saved --keep 1d", 2, "under the name");
     let listed = || home.dunlin("backup schedule --json").expect(0);
     assert!(!listed().text().contains("AGE-SECRET"));
     let schedule = || listed().json()["schedules"][0].take();
@@ -43,6 +45,10 @@ fn scheduled_backups_are_pruned_and_outlive_the_node_that_makes_them() {
     });
     dev.kill(runner.expect("it runs") as usize - 1);
     home.dunlin("put b 2").expect(0);
+    #[expect(
+        clippy::disallowed_methods,
+        reason = "it orders the put and the run, and sets no limit"
+    )]
     let written = Instant::now();
     until(|| {
         let since = written.elapsed().as_millis() as u64;
@@ -64,7 +70,18 @@ fn scheduled_backups_are_pruned_and_outlive_the_node_that_makes_them() {
     fs::rename(home.path("saved"), home.path("away")).expect("it is moved");
     fs::create_dir_all(home.path("saved")).expect("it is made");
     until(|| home.dunlin("status").text().contains("failed: "));
-    home.dunlin("backup schedule saved --off").expect(0);
+    home.dunlin("backup schedule away/../saved --off").expect(0);
+    let log = |node| fs::read_to_string(home.path(&format!("d/n{node}/log"))).expect("it is there");
+    let logs = [1, 2, 3].map(log).concat();
+    for action in ["\"backup.schedule\"", "\"backup.unschedule\""] {
+        assert_eq!(
+            logs.lines()
+                .filter(|it| it.contains(action) && it.contains("is done"))
+                .count(),
+            1,
+            "{action}"
+        );
+    }
     assert_eq!(listed().json()["schedules"], Value::Array(Vec::new()));
     dev.stop();
 }

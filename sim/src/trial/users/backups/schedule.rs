@@ -23,7 +23,7 @@ impl Backups {
         (new.id, new.period, new.keep_counts) =
             (self.client.draw_op_id(), PERIOD, (KEPT_RUNS, 0, 0));
         let ensure = |all: &mut dunlin_protocol::system::Schedules| {
-            all.0
+            all.by_target
                 .entry(TARGET.to_owned())
                 .or_insert(new.clone())
                 .clone()

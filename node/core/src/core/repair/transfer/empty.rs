@@ -7,7 +7,7 @@ use std::time::Duration;
 use dunlin_protocol::message::{Partitions, PeerRequest, RepairReply, RepairRequest};
 use dunlin_protocol::{KeyspaceId, Mark, Moving, NodeId, PartitionId, Serial, Topology, Version};
 
-use super::{OWNER, Safety, Transfers};
+use super::{OWNER, Safety, Transfers, has_sources};
 use crate::core::dispatch::{Reply, RequestId};
 use crate::core::job::JobContext;
 
@@ -70,19 +70,27 @@ fn keyspaces_of(topology: &Topology, assignment: u16) -> Vec<KeyspaceId> {
 impl Transfers {
     /// Begins to look at the next partitions, if the last ones are done.
     pub(super) fn search_next(&mut self, cx: &mut JobContext<'_, '_>) {
-        let Some(first) = self.unknown.first().copied() else {
-            return;
-        };
         if self.search.is_some() {
             return;
         }
+        while let Some(moving) = self.unknown.first().filter(|it| !has_sources(**it, cx)) {
+            self.parked.insert(*moving);
+            self.unknown.pop_first();
+        }
+        let Some(first) = self.unknown.first().copied() else {
+            return;
+        };
         let mut partitions = BTreeMap::new();
         while partitions.len() < MOST
             && let Some(moving) = self.unknown.first().copied()
             && moving.assignment == first.assignment
         {
             self.unknown.remove(&moving);
-            partitions.insert(moving.partition, moving);
+            if has_sources(moving, cx) {
+                partitions.insert(moving.partition, moving);
+            } else {
+                self.parked.insert(moving);
+            }
         }
         let topology = cx.placement.topology().clone();
         let is_grouped = cx.has_version(Version::GROUPS);

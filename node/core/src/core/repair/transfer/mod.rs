@@ -20,7 +20,7 @@ use dunlin_protocol::{
     Change, Epoch, Key, KeyspaceId, Mark, Millis, Moving, NodeId, Outcome, PreferenceList, Quorums,
     Tick, Topology,
 };
-use dunlin_protocol::{Stamp, Version};
+use dunlin_protocol::{Serial, Stamp, Version};
 use dunlin_quorum::{CopyEffect, PartitionCopy};
 use dunlin_storage::Position;
 
@@ -46,6 +46,8 @@ const OWNER: Owner = Owner::Job(JobKind::Transfer);
 pub(crate) struct Transfers {
     /// Those that may be empty.
     unknown: BTreeSet<Moving>,
+    /// Those with too few old replicas alive. The next plan looks at them again.
+    parked: BTreeSet<Moving>,
     search: Option<Search>,
     /// Those that are not, and the keyspaces in which they hold something.
     waiting: BTreeMap<Moving, Vec<KeyspaceId>>,
@@ -172,7 +174,11 @@ impl Job for Transfers {
         JobStatus {
             name: "transfer",
             running: self.running.len() - self.failed.len(),
-            waiting: self.unknown.len() + searched + self.waiting.len() + self.failed.len(),
+            waiting: self.unknown.len()
+                + self.parked.len()
+                + searched
+                + self.waiting.len()
+                + self.failed.len(),
         }
     }
 }
@@ -278,7 +284,11 @@ impl Transfers {
                 && !search.is_some_and(|search| search.has(moving))
         });
         // A new replica has not been sent the writes before its placement.
-        if wanted.iter().any(|it| !self.unknown.contains(it)) {
+        let parked = std::mem::take(&mut self.parked);
+        if wanted
+            .iter()
+            .any(|it| !self.unknown.contains(it) && !parked.contains(it))
+        {
             self.began = cx.now.tick;
         }
         self.unknown = wanted;
@@ -364,6 +374,10 @@ impl Transfers {
         while self.has_capacity()
             && let Some((moving, mut keyspaces)) = self.waiting.pop_first()
         {
+            if !has_sources(moving, cx) {
+                self.parked.insert(moving);
+                continue;
+            }
             // Some may have been dropped since, or have another assignment.
             keyspaces.retain(|keyspace| belongs(*keyspace, moving, cx.placement.topology()));
             let list = keyspaces
@@ -435,6 +449,29 @@ impl Transfers {
             self.queue.forget(number, cx.throttle);
             self.failed.remove(&number);
         }
+    }
+}
+
+/// Whether enough old replicas are alive for a copy. Thousands that fail together, as right after a
+/// restart, would back off for many minutes.
+fn has_sources(moving: Moving, cx: &Context<'_>) -> bool {
+    let assignment = cx
+        .placement
+        .topology()
+        .assignments
+        .get(usize::from(moving.assignment));
+    let Some((assignment, replicas)) =
+        assignment.and_then(|it| Some((it, it.partitions.get(usize::from(moving.partition.0))?)))
+    else {
+        return true;
+    };
+    replicas.voters().all(|it| cx.peers.is_alive(it.node)) || {
+        let list = cx.placement.list_of(replicas);
+        let alive = (0..list.nodes.len()).filter(|at| cx.peers.is_alive(list.nodes[*at]));
+        let old = list
+            .quorums
+            .of_old(assignment.replication.serial == Serial::Off);
+        old.is_quorum(alive.collect())
     }
 }
 
