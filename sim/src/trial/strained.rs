@@ -5,11 +5,12 @@ use std::time::Duration;
 use dunlin_client::{Client, KeyspaceId, NodeId};
 use dunlin_node_core::admin::Statuses;
 use dunlin_node_core::admin::recovery;
-use dunlin_protocol::{Change, Version};
+use dunlin_protocol::{Change, Partitioning, Version};
 
 use crate::Fault;
 use crate::cluster::{Cluster, Net, Result};
 use crate::machine::settings::Settings;
+use crate::world::Shape;
 
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -368,6 +369,33 @@ fn a_merge_does_not_expire_values_by_an_unconfirmed_clock() {
         let plan = Box::pin(Restore::plan(&admin, &store, options)).await?;
         assert_eq!(Box::pin(plan.run()).await?.keys, 2);
         assert!(admin.in_keyspace("copy").get("session").await?.is_some());
+        Ok(())
+    });
+}
+
+#[test]
+fn a_transfer_is_quick_once_its_sources_are_back() {
+    let shape = Shape {
+        partitioning: Partitioning::new(11).unwrap(),
+        ..Shape::default()
+    };
+    let cluster = Cluster::new(4).steady().seeds(0..1).shape(shape);
+    cluster.run(async |net| {
+        net.client().await?.put("key", "value").await?;
+        net.sleep(5 * SECOND).await;
+        net.inject(Fault::slow_disk(1, SECOND).lasting(3 * SECOND));
+        net.world().leave(4).await;
+        net.sleep(3 * SECOND / 2).await;
+        (1..=4).for_each(|it| net.crash(it));
+        net.sleep(3 * SECOND).await;
+        net.restart(1);
+        net.sleep(10 * SECOND).await;
+        (2..=4).for_each(|it| net.restart(it));
+        let began = net.elapsed();
+        net.sleep(SECOND).await;
+        net.rebalanced().await;
+        let took = net.elapsed() - began;
+        assert!(took < 15 * SECOND, "{took:?}");
         Ok(())
     });
 }

@@ -18,6 +18,9 @@ const SEARCH_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// With more keyspaces than this, asking again is cheaper than copying them all.
 const MOST_COPIED_BLINDLY: usize = 64;
+/// With more partitions than that, too, but only for this long: a replica may be able to answer for
+/// each keyspace that is left, though not for the group.
+const PATIENCE: Duration = Duration::from_secs(10);
 
 /// Partitions of one assignment that may be empty.
 pub(super) struct Search {
@@ -95,10 +98,12 @@ impl Transfers {
         let topology = cx.placement.topology().clone();
         let is_grouped = cx.has_version(Version::GROUPS);
         let keyspaces = keyspaces_of(&topology, first.assignment);
+        let is_costly = keyspaces.len() > MOST_COPIED_BLINDLY
+            || partitions.len() > MOST_COPIED_BLINDLY && cx.now.tick.since(self.began) < PATIENCE;
         let mut search = Search {
             number: cx.dispatch.allocate(OWNER),
             partitions,
-            insists: is_grouped && keyspaces.len() > MOST_COPIED_BLINDLY,
+            insists: is_grouped && is_costly,
             keyspaces,
             occupied: BTreeMap::new(),
             empty: BTreeMap::new(),
@@ -167,6 +172,7 @@ impl Transfers {
                 nodes.insert(node);
             }
         } else if let Reply::Repair(RepairReply::Occupied(partitions)) = reply {
+            self.silent.remove(&node);
             for (partition, keyspaces) in partitions {
                 search
                     .occupied
@@ -218,6 +224,7 @@ impl Transfers {
                     .filter(|it| search.keyspaces.binary_search(it).is_ok())
                     .collect()
             } else if search.insists {
+                self.parked.insert(moving);
                 continue;
             } else {
                 search.keyspaces.clone()

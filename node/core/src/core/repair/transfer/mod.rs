@@ -46,7 +46,7 @@ const OWNER: Owner = Owner::Job(JobKind::Transfer);
 pub(crate) struct Transfers {
     /// Those that may be empty.
     unknown: BTreeSet<Moving>,
-    /// Those with too few old replicas alive. The next plan looks at them again.
+    /// Those for which too few old replicas live or have answered. The next plan tries again.
     parked: BTreeSet<Moving>,
     search: Option<Search>,
     /// Those that are not, and the keyspaces in which they hold something.
