@@ -19,8 +19,9 @@ use crate::cli::failure::Failure;
 
 pub(super) const PUTS: &str = "puts.jsonl";
 pub(super) const DELETES: &str = "deletes.jsonl";
-/// Written last, so a folder without it is from an export that did not end.
-pub(super) const SUMMARY: &str = "summary.json";
+/// Written last, so a folder without it is from an export that did not end. It is hidden, because
+/// scripts read `KEYSPACE/*` as rows.
+pub(super) const SUMMARY: &str = ".summary.json";
 
 /// A write with the name of its file and its line.
 pub(super) type Placed = (&'static str, u64, Redo);

@@ -63,7 +63,7 @@ fn lost_writes_spare_later_ones_and_split_no_transaction() {
     run("put note new --keyspace late");
     run("keyspace rename whole renamed");
 
-    let summary = format!("{}/early/summary.json", folder.as_str().expect("a path"));
+    let summary = format!("{}/early/.summary.json", folder.as_str().expect("a path"));
     let text = fs::read_to_string(&summary).expect("it is there");
     let old = text.replace("\"safe_until_millis\":", "\"safe_until_millis\":1,\"was\":");
     fs::write(&summary, old).expect("it is written");
