@@ -1,7 +1,7 @@
 //! [`Checks`]: find corruption in the layers on which a run would build.
 //!
-//! A single run waits for its check. Most read only the files that the store lists as rewritten, and
-//! so miss silent corruption until the next full check. A follower reads all files in the
+//! A single run waits for its check. Most read only the files that the store lists as rewritten,
+//! and so miss silent corruption until the next full check. A follower reads all files in the
 //! background, which delays no run.
 
 use std::collections::BTreeMap;

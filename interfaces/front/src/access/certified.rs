@@ -64,7 +64,7 @@ impl Certified {
         })
     }
 
-    /// Returns the rights, or `None` if the certificate has expired, is revoked, or has lost its CA.
+    /// Returns the rights, or `None` if the certificate is expired, revoked or without its CA.
     pub fn rights(&self) -> Option<&Rights> {
         let mut trust = self.trust.lock().unwrap_or_else(PoisonError::into_inner);
         if trust.verifier.has_changed().unwrap_or(false) {

@@ -33,6 +33,7 @@ mod requests;
 mod socket;
 mod table;
 pub mod tls;
+mod trust;
 mod udp;
 mod unanswered;
 mod versions;
