@@ -265,6 +265,7 @@ impl PeerRequest {
             Self::Gather(_) => Opcode::PeerGather,
             Self::Outage(_) => Opcode::PeerOutage,
             Self::Time => Opcode::PeerTime,
+            Self::Settle(_) => Opcode::PeerSettle,
         }
     }
 
@@ -289,6 +290,7 @@ impl PeerRequest {
             Self::Relay(relay) => encode_body(out, relay),
             Self::Gather(gather) => encode_body(out, gather),
             Self::Outage(asked_at) => encode_body(out, asked_at),
+            Self::Settle(operation) => encode_body(out, operation),
             Self::OperateAt(operation, terms) => encode_operation(out, operation, Some(terms)),
         })
     }
@@ -319,6 +321,7 @@ impl PeerRequest {
             Opcode::PeerRelay => decode_body(opcode, &frame.body).map(Self::Relay),
             Opcode::PeerGather => decode_body(opcode, &frame.body).map(Self::Gather),
             Opcode::PeerOutage => decode_body(opcode, &frame.body).map(Self::Outage),
+            Opcode::PeerSettle => decode_body(opcode, &frame.body).map(Self::Settle),
             Opcode::PeerOperateAt => compact::decode(frame, |(operation, terms)| {
                 Self::OperateAt(operation, terms)
             }),

@@ -91,6 +91,9 @@ impl Version {
     pub const PACKING: Self = Self(5);
     /// The version that added scheduled backups and revoked certificates.
     pub const UPKEEP: Self = Self(5);
+    /// The version that added [rounds](crate::message::GatherTask::Partitions) for unsorted scans,
+    /// and [settling](crate::message::PeerRequest::Settle) by the proposer of another node.
+    pub const FAR_WORK: Self = Self(5);
 
     /// Returns the newest version that both sides support, or `None` if there is none. Each pair
     /// has the oldest and the newest version of one side.

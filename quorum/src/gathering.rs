@@ -1,5 +1,6 @@
-//! `Gathering`: a sorted page or a count of many partitions, with one request for each node.
+//! `Gathering`: a page or a count of many partitions, with one request for each node.
 
+use std::cmp::Ordering;
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
@@ -28,11 +29,11 @@ pub struct PartitionGroup {
 /// What a [`Gathering`] brings. The driver adds the range: prefix and bounds.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Goal {
-    /// A sorted page.
+    /// A page.
     Keys {
-        /// The order of the keys.
-        direction: Direction,
-        /// The key after which the page begins, or `None` to begin with the range.
+        /// The order of the keys, or `None` for the order of partition and key.
+        direction: Option<Direction>,
+        /// The key after which a sorted page begins, or `None` to begin with the range.
         after: Option<Key>,
         /// Maximum number of items, at least 1.
         limit: u32,
@@ -48,12 +49,13 @@ pub enum Goal {
 /// How a [`Gathering`] ended.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum GatherEnding {
-    /// A sorted page.
+    /// A page.
     Keys {
         /// The items, in order.
         items: Vec<ScanItem>,
-        /// The last key that the page covers, or `None` if it covers the rest of the range.
-        upto: Option<Key>,
+        /// The last key that the page covers, or `None` if it covers the rest of the range. A
+        /// sorted page has the mark of its direction in place of the partition.
+        upto: Option<(PartitionId, Key)>,
     },
     /// Counts.
     Counts {
@@ -117,7 +119,7 @@ impl Group {
     }
 }
 
-/// A sorted page or a count of many partitions.
+/// A page or a count of many partitions.
 ///
 /// Each partition is read from as many replicas as the level needs, exactly as a
 /// [`Scan`](crate::Scan) reads it. But all partitions that are wanted from one source share a
@@ -312,7 +314,19 @@ impl Gathering {
         match (&self.goal, share) {
             (
                 Goal::Keys {
-                    direction, after, ..
+                    direction: None, ..
+                },
+                Share::Keys { entries, upto },
+            ) => {
+                let last = entries.last().map(|entry| &entry.key);
+                entries.is_sorted_by(|a, b| compare(None, place_of(a), place_of(b)).is_lt())
+                    && upto.as_ref().is_none_or(|upto| Some(upto) == last)
+            }
+            (
+                Goal::Keys {
+                    direction: Some(direction),
+                    after,
+                    ..
                 },
                 Share::Keys { entries, upto },
             ) => {
@@ -336,8 +350,9 @@ impl Gathering {
         for (request, share) in shares {
             match share {
                 Some(Share::Keys { entries, upto }) => {
+                    let partition = entries.last().map(|entry| entry.partition);
+                    key_ends.extend(upto.map(|key| (partition.unwrap_or_default(), key)));
                     pages.extend(entries.into_iter().map(|entry| (request, entry)));
-                    key_ends.extend(upto);
                 }
                 Some(Share::Tallies { tallies, upto }) => {
                     tallied.insert(request, tallies);
@@ -354,27 +369,36 @@ impl Gathering {
                 wall,
                 ..
             } => {
-                let upto = key_ends.into_iter().min_by(|a, b| direction.compare(a, b));
-                let is_covered = |key: &Key| {
-                    (upto.as_ref()).is_none_or(|upto| direction.compare(key, upto).is_le())
-                };
-                pages.retain(|(_, entry)| is_covered(&entry.key));
-                pages.sort_by(|(_, a), (_, b)| direction.compare(&a.key, &b.key));
-                self.judge_keys(pages, upto, limit as usize, wall, want_value)
+                let ends = key_ends.into_iter();
+                let upto = ends.min_by(|a, b| compare(direction, (a.0, &a.1), (b.0, &b.1)));
+                if let Some((partition, key)) = &upto {
+                    let end = (*partition, key);
+                    pages.retain(|(_, entry)| compare(direction, place_of(entry), end).is_le());
+                }
+                pages.sort_by(|(_, a), (_, b)| compare(direction, place_of(a), place_of(b)));
+                let (items, is_cut) = self.judge_keys(pages, limit as usize, wall, want_value);
+                let upto = items
+                    .last()
+                    .filter(|_| is_cut)
+                    .map(ScanItem::place)
+                    .or(upto);
+                let mark = direction.map(Direction::mark);
+                let upto = upto.map(|(partition, key)| (mark.unwrap_or(partition), key));
+                GatherEnding::Keys { items, upto }
             }
             Goal::Counts => self.compare_tallies(&tallied, partition_ends.into_iter().min()),
         }
     }
 
     /// Judges each key of the sorted entries, which come with the numbers of their requests.
+    /// Returns the items, and whether the limit has left entries out.
     fn judge_keys(
         &self,
         entries: Vec<(usize, PageEntry)>,
-        mut upto: Option<Key>,
         limit: usize,
         wall: Millis,
         want_value: bool,
-    ) -> GatherEnding {
+    ) -> (Vec<ScanItem>, bool) {
         let mut group_of: Vec<Option<&Group>> = Vec::new();
         for group in &self.groups {
             for partition in group.partitions.iter().map(|it| usize::from(it.0)) {
@@ -386,9 +410,7 @@ impl Gathering {
         let mut entries = entries.into_iter().peekable();
         while let Some((_, first)) = entries.peek() {
             if items.len() >= limit.max(1) {
-                // The page is full, and ends with its last item.
-                upto = items.last().map(|item| item.place().1);
-                break;
+                return (items, true);
             }
             let (partition, key) = (first.partition, first.key.clone());
             shown.clear();
@@ -408,7 +430,7 @@ impl Gathering {
             let target = group.candidates.target();
             items.extend(judge(target, wall, want_value, (partition, key), &views));
         }
-        GatherEnding::Keys { items, upto }
+        (items, false)
     }
 
     /// Takes the number of each partition whose replicas hold the same. `tallied` has the tallies
@@ -444,4 +466,17 @@ impl Gathering {
         self.ended = true;
         self.effects.push_back(GatherEffect::Finish(ending));
     }
+}
+
+fn place_of(entry: &PageEntry) -> (PartitionId, &Key) {
+    (entry.partition, &entry.key)
+}
+
+/// Compares keys in a direction or, without one, by partition first.
+fn compare(
+    direction: Option<Direction>,
+    a: (PartitionId, &Key),
+    b: (PartitionId, &Key),
+) -> Ordering {
+    direction.map_or_else(|| a.cmp(&b), |direction| direction.compare(a.1, b.1))
 }

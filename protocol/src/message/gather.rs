@@ -106,6 +106,15 @@ pub enum GatherTask {
         /// The time that decides which values have expired.
         wall: Millis,
     },
+    /// The first keys in the order of partition and key. Needs version 5.
+    Partitions {
+        /// The encoded set of the partitions whose values are wanted.
+        with_values: Bytes,
+        /// Maximum number of entries.
+        limit: u32,
+        /// Maximum number of bytes, approximately.
+        limit_bytes: u32,
+    },
 }
 
 /// A node's answer to a [`Gather`].
@@ -121,11 +130,12 @@ pub struct Gathered {
 /// What one node contributes to a sorted page or a count.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Share {
-    /// The answer to [`GatherTask::Keys`].
+    /// The answer to [`GatherTask::Keys`] or [`GatherTask::Partitions`].
     Keys {
         /// The entries in the order that was asked for, tombstones included.
         entries: Vec<PageEntry>,
-        /// The last key that they cover, or `None` if they cover the rest of the range.
+        /// The last key that they cover, or `None` if they cover the rest of the range. In the
+        /// order of partitions, it is the key of the last entry.
         upto: Option<Key>,
     },
     /// The answer to [`GatherTask::Tallies`].

@@ -89,6 +89,7 @@ pub enum Opcode {
     PeerOutage = 0x25,
     PeerNotice = 0x26,
     PeerTime = 0x27,
+    PeerSettle = 0x28,
     PeerBulk = 0x2c,
     ClientOperate = 0x40,
     ClientScan = 0x41,
@@ -131,7 +132,7 @@ pub enum Opcode {
 }
 
 impl Opcode {
-    const ALL: [Self; 60] = [
+    const ALL: [Self; 61] = [
         Self::Hello,
         Self::Welcome,
         Self::Trace,
@@ -192,6 +193,7 @@ impl Opcode {
         Self::ClientAbandoned,
         Self::PeerNotice,
         Self::PeerTime,
+        Self::PeerSettle,
     ];
 
     /// The first version that has this kind of message.
@@ -236,6 +238,7 @@ impl Opcode {
             Self::ClientAcceptClock => Version::ACCEPT_CLOCK,
             Self::ClientLearnTopology => Version::LEARN_TOPOLOGY,
             Self::PeerTime => Version::PLAIN_WRITES,
+            Self::PeerSettle => Version::FAR_WORK,
             Self::PeerBulk => Version::BLOCKS,
             Self::PeerCommits => Version::FAST_ROUND,
             Self::ClientBatch | Self::PeerBatch => Version::BATCHES,

@@ -254,6 +254,9 @@ pub enum PeerRequest {
     Outage(u64),
     /// Asks for a time that has certainly passed (docs/protocol.md 2.7). Needs version 5.
     Time,
+    /// Decide a serial read without a shortcut, and so settle its key (docs/protocol.md 1.9). Needs
+    /// version 5.
+    Settle(Operation),
 }
 
 /// A node's reply to another node.

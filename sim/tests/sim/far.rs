@@ -241,3 +241,32 @@ fn catch_up_gets_past_appends_in_the_middle_of_a_partition() {
         Ok(())
     });
 }
+
+#[test]
+fn a_far_follower_copies_a_key_that_its_home_writes_without_pause() {
+    let (home, far) = ("ap-southeast-1", "sa-east-1");
+    let cluster = Cluster::new(4).regions([home, home, home, far]).seeds(0..1);
+    cluster.run(async |net| {
+        let client = net.client_in(home).await?;
+        let rule = RegionSettings::default().serial(home.into());
+        let rule = rule.replicas_in(home, 3);
+        let settings = KeyspaceSettings::default().regions(rule.clone());
+        client.create_keyspace_with("hot", &settings).await?;
+        let hot = client.in_keyspace("hot");
+        let mut writers = tokio::task::JoinSet::new();
+        for _ in 0..2 {
+            let hot = hot.clone();
+            writers.spawn_local(async move {
+                loop {
+                    _ = hot.increment("sum", 1).await;
+                }
+            });
+        }
+        net.sleep(Duration::from_secs(1)).await;
+        let settings = KeyspaceSettings::default().regions(rule.replicas_in(far, 1));
+        client.alter_keyspace_with("hot", &settings).await?;
+        let copied = tokio::time::timeout(Duration::from_secs(20), net.rebalanced());
+        assert!(copied.await.is_ok());
+        Ok(())
+    });
+}

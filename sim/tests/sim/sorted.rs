@@ -1,4 +1,4 @@
-//! Sorted scans and counts: under faults, in regions, and what they cost.
+//! Scans in rounds, and counts: under faults, in regions, and what they cost.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -86,6 +86,10 @@ fn sorted_scans_and_counts_see_every_acknowledged_write_under_faults() {
                 assert_eq!(found, expected);
                 expected.reverse();
             }
+            let mut found = list(&net, scan()).await;
+            found.retain(|(key, _)| !doubtful.contains(key));
+            found.sort();
+            assert_eq!(found, expected);
             net.sleep(PAUSE * 5).await;
         }
         assert!(model.len() > 10, "too many keys are in doubt: {doubtful:?}");
@@ -116,10 +120,8 @@ fn sorted_page_costs_a_message_for_each_node() {
         let [sorted, counted, unsorted] = least;
         // A request and a reply for each node, and an acknowledgement.
         assert!(sorted.max(counted) <= 3 * NODES, "{least:?}");
-        assert!(
-            unsorted > 128,
-            "each of 64 partitions costs a message: {least:?}"
-        );
+        // It reads one of the 64 partitions first.
+        assert!(unsorted <= 3 * (NODES + 2), "{least:?}");
         Ok(())
     });
 }
@@ -144,6 +146,68 @@ fn sorted_scan_at_a_local_level_stays_in_its_region() {
             let took = net.elapsed() - began;
             assert_eq!(took < PAUSE / 2, is_local, "{level:?} took {took:?}");
         }
+        Ok(())
+    });
+}
+
+#[test]
+fn unsorted_pages_are_the_same_with_and_without_rounds() {
+    for nodes in [3, 7] {
+        let cluster = Cluster::new(nodes).version(4).steady().seeds(0..1);
+        cluster.run(async |net| {
+            let client = net.client().await?;
+            let key = |n: usize| format!("{n:03}");
+            // Some values fill a node's share by their bytes.
+            let value = |n: usize| "v".repeat(if n % 50 == 1 { 60_000 } else { n });
+            let puts = (0..600).map(|n| client.put(key(n), value(n)));
+            assert!(client.write_many(puts).await.iter().all(Result::is_ok));
+            // One replica misses the deletes.
+            net.crash(2);
+            let deletes = (100..400).filter(|n| n % 20 > 0);
+            let deletes = deletes.map(|n| client.delete(key(n)));
+            assert!(client.write_many(deletes).await.iter().all(Result::is_ok));
+            net.restart(2);
+            let lists = async || {
+                let mut lists = Vec::new();
+                for prefix in ["", "0", "2", "59", "none"] {
+                    for size in [1, 7, 40, 1000] {
+                        let scan = client.scan().prefix(prefix).page_size(size);
+                        lists.push(list(&net, scan.consistency(Level::Quorum)).await);
+                    }
+                }
+                lists
+            };
+            let in_runs = lists().await;
+            let lengths = Vec::from_iter(in_runs.iter().step_by(4).map(Vec::len));
+            assert_eq!(lengths, [315, 100, 5, 10, 0]);
+            net.upgrade().await;
+            assert!(lists().await == in_runs);
+            Ok(())
+        });
+    }
+}
+
+#[test]
+fn unsorted_scan_reaches_the_first_partition_that_has_no_quorum() {
+    let cluster = Cluster::new(7).steady().seeds(0..1);
+    cluster.run(async |net| {
+        let client = net.client().await?;
+        fill(&client, 200, Level::All).await?;
+        let scan = || client.scan().consistency(Level::Quorum);
+        let all = list(&net, scan()).await;
+        net.crash(6);
+        net.crash(7);
+        net.sleep(Duration::from_secs(20)).await;
+        let mut readable = 0;
+        while client.get(all[readable].0.as_str()).await.is_ok() {
+            readable += 1;
+        }
+        let (mut pages, mut found) = (scan().page_size(1).pages(), 0);
+        while let Ok(entries) = pages.next().await {
+            found += entries.expect("it cannot end").len();
+        }
+        assert!(found > 0);
+        assert_eq!(found, readable);
         Ok(())
     });
 }

@@ -1,9 +1,10 @@
 //! The bytes of the messages that wire version 5 adds.
 
 use dunlin_protocol::message::{
-    BatchReply, BatchResult, ClientReply, PeerReply, PeerReplyBody, PeerRequest, ReplyBody,
+    BatchReply, BatchResult, ClientReply, Gather, GatherTask, PeerReply, PeerReplyBody,
+    PeerRequest, ReplyBody,
 };
-use dunlin_protocol::{Epoch, Millis};
+use dunlin_protocol::{Epoch, KeyspaceId, Millis};
 
 use super::check;
 
@@ -26,6 +27,29 @@ fn messages_are_what_they_were() {
         &replies,
         PeerReply::write,
         PeerReply::read,
+    );
+    let operation = super::operations().remove(0);
+    let gather = Gather {
+        keyspace: KeyspaceId(6),
+        epoch,
+        number: Epoch(3),
+        deadline: Millis(7),
+        partitions: "p".into(),
+        prefix: "a".into(),
+        start: "b".into(),
+        end: "c".into(),
+        task: GatherTask::Partitions {
+            with_values: "v".into(),
+            limit: 8,
+            limit_bytes: 9,
+        },
+    };
+    let requests = [PeerRequest::Settle(operation), PeerRequest::Gather(gather)];
+    check(
+        (GOLDEN, "FarWork"),
+        &requests,
+        PeerRequest::write,
+        PeerRequest::read,
     );
     let mut batch = BatchReply::default();
     batch.results.push(BatchResult::Superseded);

@@ -20,6 +20,8 @@ pub(crate) struct Request {
     pub(crate) has_uuid: bool,
     /// The version of a field that a delete removes. Later versions stay (docs/protocol.md 2.14).
     pub(crate) removes: Option<Stamp>,
+    /// Whether it is a read that must be decided, although its record may be decided already.
+    pub(crate) settles: bool,
 }
 
 impl Request {
@@ -44,6 +46,7 @@ impl Request {
             options,
             operation,
             fresh: None,
+            settles: false,
         }
     }
 }

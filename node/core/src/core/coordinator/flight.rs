@@ -39,6 +39,7 @@ pub(super) struct Flight {
     /// As in [`Request`](super::Request).
     pub(super) has_uuid: bool,
     pub(super) removes: Option<Stamp>,
+    pub(super) settles: bool,
     pub(super) requests: Requests,
     pub(super) machine: Machine,
     /// The other reads of its round, as long as it leads one.
@@ -170,11 +171,6 @@ impl Flight {
     /// Whether the requester wants a receipt that names regions.
     pub(super) fn wants_regions(&self) -> bool {
         self.options.names_regions && self.operation.wants_receipt
-    }
-
-    /// Whether the operation must be decided here, although its record may be decided already.
-    pub(super) fn settles(&self) -> bool {
-        matches!(self.requester, Requester::Job(_, Route::Settle))
     }
 
     /// Size of the operation and of the replicas' last answers.

@@ -1,8 +1,8 @@
 //! [`JobTurns`]: keeps the jobs of several nodes from outbidding each other for ever
 //! (docs/protocol.md 2.8).
 //!
-//! Jobs never hand an operation over, and retry without end. Across regions, a few of them on one
-//! key leave no gap that is long enough for a Paxos round.
+//! Jobs retry without end, and hand over only the reads that settle a key. Across regions, a few of
+//! them on one key leave no gap that is long enough for a Paxos round.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -66,7 +66,7 @@ impl Coordinator {
         let tried = flight.operation.tried;
         let machine = match superseded_before(&flight, None, cx) {
             Ok(Some(refusal)) => return self.deliver(requester, refusal, cx),
-            Ok(None) if flight.settles() || is_shared => None,
+            Ok(None) if flight.settles || is_shared => None,
             // If this node's disk is slow or hangs, the other replicas may still take the write.
             Err(Cold)
                 if !cx.peers.avoidance.reads_slowly()
@@ -107,6 +107,7 @@ impl Coordinator {
             lacks_id,
             has_uuid,
             removes,
+            settles,
         } = request;
         let (keyspace, key) = (operation.keyspace, operation.key.clone());
         let partition = cx.placement.partition_of(keyspace, &key);
@@ -124,6 +125,7 @@ impl Coordinator {
             selection,
             has_uuid,
             removes,
+            settles,
             serial: SerialNotes::default(),
             requests,
             machine: Machine::Checking { until: deadline },

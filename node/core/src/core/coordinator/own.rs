@@ -28,7 +28,8 @@ pub(crate) enum Route {
     Only(NodeId),
     /// Serially, and never handed to another node.
     Serial,
-    /// By a proposer of this node that takes no shortcut, and so settles the key.
+    /// By a proposer that takes no shortcut, and so settles the key. Across regions, that is the
+    /// key's usual proposer, which would otherwise outbid this node for as long as it is busy.
     Settle,
     /// By the proposer of its key, for a transaction that this node has admitted.
     Step,
@@ -45,6 +46,7 @@ impl Coordinator {
         let (keyspace, key) = (own.keyspace, own.key);
         let options = RequestOptions::at(Level::Serial);
         let mut request = own_request(keyspace, key, options, own.op_id, own.action, timeout, cx);
+        request.settles = own.route == Route::Settle;
         if let Route::Only(_) = own.route {
             request.options = RequestOptions::at(Level::One);
             return self.operate(requester, request, cx);
@@ -115,5 +117,6 @@ pub(super) fn own_request(
         lacks_id: false,
         has_uuid: false,
         removes: None,
+        settles: false,
     }
 }

@@ -2,7 +2,7 @@
 
 use dunlin_protocol::message::{PeerReply, PeerReplyBody, PeerRequest, RepairRequest};
 use dunlin_protocol::register::RegisterRequest;
-use dunlin_protocol::{Epoch, KeyspaceId, Millis, NodeId, Now, Operation, Outcome, Status, Terms};
+use dunlin_protocol::{Epoch, KeyspaceId, Millis, NodeId, Now, Outcome, Status};
 
 use super::Node;
 use crate::core::coordinator::Request;
@@ -31,6 +31,8 @@ impl Node {
             PeerRequest::Scan(scan) => (scan.number, scan.keyspace),
             PeerRequest::Gather(gather) => (gather.number, gather.keyspace),
             PeerRequest::Batch(call) => (call.number(), call.keyspace),
+            // Under an older placement, the new replicas would not count.
+            PeerRequest::Settle(operation) => (operation.epoch, operation.keyspace),
             PeerRequest::Repair(RepairRequest::Blocks(asked)) => {
                 (asked.changes.number, asked.changes.unit.keyspace)
             }
@@ -71,10 +73,17 @@ impl Node {
                 Some((asker, PeerReplyBody::Pong))
             }
             PeerRequest::Operate(operation) => {
-                return self.serve_handed(judging, from, to, operation, None, out);
+                let request = Request::decode(operation, None, &placement);
+                return self.serve_handed(judging, from, to, request, out);
+            }
+            PeerRequest::Settle(operation) => {
+                let mut request = Request::decode(operation, None, &placement);
+                request.settles = true;
+                return self.serve_handed(judging, from, to, request, out);
             }
             PeerRequest::OperateAt(operation, terms) => {
-                return self.serve_handed(judging, from, to, operation, Some(terms), out);
+                let request = Request::decode(operation, Some(terms), &placement);
+                return self.serve_handed(judging, from, to, request, out);
             }
             PeerRequest::Register(_)
             | PeerRequest::Scan(_)
@@ -151,14 +160,12 @@ impl Node {
         now: Now,
         from: NodeId,
         to: ReplyTo,
-        operation: Operation,
-        terms: Option<Terms>,
+        request: Request,
         out: &mut dyn Outbox,
     ) {
         let status = match self.gossip.is_founded() {
             true if !self.is_stopping && !self.is_drained => {
                 return self.with_coordinator(now, out, |coordinator, cx| {
-                    let request = Request::decode(operation, terms, cx.placement);
                     coordinator.serve(from, to, request, cx)
                 });
             }

@@ -1,13 +1,13 @@
-//! A replica's share of sorted pages and counts (docs/protocol.md 2.12).
+//! A replica's share of pages and counts (docs/protocol.md 2.12).
 
 use std::collections::VecDeque;
 
 use dunlin_membership::Placement;
 use dunlin_protocol::message::{
-    Direction, Gather, GatherTask, Gathered, PageEntry, PeerReplyBody, Share, Tally,
+    Direction, Gather, GatherTask, Gathered, PageEntry, PeerReplyBody, ReplicaScan, Share, Tally,
 };
 use dunlin_protocol::register::{RecordView, View, Want};
-use dunlin_protocol::{Content, Key, KeyspaceId, Millis, PartitionSet, Status};
+use dunlin_protocol::{Content, Key, KeyspaceId, Millis, PartitionId, PartitionSet, Status};
 use dunlin_storage::{Entry, KeyRef, Position, ScanRange, SortedRange, Visited};
 
 use super::carry_out::{Stop, check_deadline, other_number};
@@ -28,6 +28,8 @@ const PARTITION_KEYS: usize = 1 << 19;
 const SEEK_IN_KEYS: usize = 256;
 /// A value that is read only for its attributes counts towards a page with one byte in this many.
 const STRIPPED_DISCOUNT: usize = 32;
+/// From this many partitions on, one sorted pass costs much less than a scan of each.
+const MANY_PARTITIONS: usize = 16;
 
 /// The gathers that a replica has taken on.
 pub(super) struct Gathers {
@@ -206,6 +208,18 @@ fn decode(set: &[u8]) -> Result<PartitionSet, PeerReplyBody> {
 impl Reading<'_> {
     /// Reads the replica's share. Waits for the disk.
     pub(super) fn gather(&self, gather: &Gather, checked: Checked) -> GatherRead {
+        let holdings = &self.store.holdings;
+        let stored = |partition| (partition, holdings.stored(gather.keyspace, partition));
+        let partitions: Vec<_> = checked.held.iter().map(stored).collect();
+        let range = SortedRange {
+            partitions: &partitions,
+            keyspace: gather.keyspace,
+            is_reverse: false,
+            after: None,
+            prefix: &gather.prefix,
+            start: &gather.start,
+            end: &gather.end,
+        };
         let read = match &gather.task {
             GatherTask::Keys {
                 direction,
@@ -215,17 +229,10 @@ impl Reading<'_> {
                 limit_bytes,
                 attributes_only,
             } => {
-                let holdings = &self.store.holdings;
-                let stored = |partition| (partition, holdings.stored(gather.keyspace, partition));
-                let partitions: Vec<_> = checked.held.iter().map(stored).collect();
                 let range = SortedRange {
-                    partitions: &partitions,
-                    keyspace: gather.keyspace,
                     is_reverse: *direction == Direction::Descending,
                     after: after.as_ref().map(Key::as_bytes),
-                    prefix: &gather.prefix,
-                    start: &gather.start,
-                    end: &gather.end,
+                    ..range
                 };
                 self.first_keys(
                     range,
@@ -235,10 +242,77 @@ impl Reading<'_> {
                     *limit_bytes,
                 )
             }
+            GatherTask::Partitions {
+                with_values,
+                limit,
+                limit_bytes,
+            } => self.by_partition(gather, range, &decode(with_values)?, *limit, *limit_bytes),
             GatherTask::Tallies { wall } => self.tallies(gather, &checked, *wall),
         };
         let (share, position) = read.map_err(Unread::into_refusal)?;
         Ok((checked, share, position))
+    }
+
+    /// Reads the first keys in the order of partition and key.
+    fn by_partition(
+        &self,
+        gather: &Gather,
+        range: SortedRange<'_>,
+        with_values: &PartitionSet,
+        limit: u32,
+        limit_bytes: u32,
+    ) -> Result<(Share, Position), Unread> {
+        let partitions = range.partitions;
+        if partitions.len() >= MANY_PARTITIONS
+            && let (
+                Share::Keys {
+                    mut entries,
+                    upto: None,
+                },
+                position,
+            ) = self.first_keys(range, with_values, false, limit, limit_bytes)?
+        {
+            entries.sort_by_key(|entry| entry.partition);
+            return Ok((
+                Share::Keys {
+                    entries,
+                    upto: None,
+                },
+                position,
+            ));
+        }
+        let mut scan = ReplicaScan {
+            keyspace: gather.keyspace,
+            epoch: gather.epoch,
+            number: gather.number,
+            deadline: gather.deadline,
+            first: PartitionId(0),
+            last: PartitionId(0),
+            after: None,
+            prefix: gather.prefix.clone(),
+            start: gather.start.clone(),
+            end: gather.end.clone(),
+            limit: limit.clamp(1, PAGE_ENTRIES),
+            limit_bytes: limit_bytes.clamp(1, PAGE_BYTES as u32),
+            want: Want::HEAD,
+            digest_only: false,
+        };
+        let (mut entries, mut upto, mut position) = (Vec::new(), None, Position::default());
+        for &(partition, _) in partitions {
+            (scan.first, scan.last) = (partition, partition);
+            let has_value = with_values.contains(partition);
+            scan.want = if has_value { Want::VALUE } else { Want::HEAD };
+            let (page, seen) = self.page(&scan)?;
+            position = position.max(seen);
+            scan.limit -= page.entries.len() as u32;
+            scan.limit_bytes = scan.limit_bytes.saturating_sub(page.byte_len() as u32);
+            entries.extend(page.entries);
+            if !page.done || scan.limit == 0 || scan.limit_bytes == 0 {
+                upto = Some(entries.last().ok_or(Unread::Cold)?.key.clone());
+                break;
+            }
+        }
+        Ok((Share::Keys { entries, upto }, position))
     }
 
     fn first_keys(

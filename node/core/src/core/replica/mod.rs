@@ -261,6 +261,7 @@ impl Replica {
             | PeerRequest::Commits(_)
             | PeerRequest::Change(_)
             | PeerRequest::OperateAt(..)
+            | PeerRequest::Settle(_)
             | PeerRequest::Relay(_)
             | PeerRequest::Operate(_) => None,
         }

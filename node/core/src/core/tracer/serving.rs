@@ -119,7 +119,10 @@ impl Tracer {
         topology: &Topology,
     ) {
         let (what, subject) = match (request, step_of(request)) {
-            (PeerRequest::Operate(it) | PeerRequest::OperateAt(it, _), _) => {
+            (
+                PeerRequest::Operate(it) | PeerRequest::OperateAt(it, _) | PeerRequest::Settle(it),
+                _,
+            ) => {
                 let kind = RequestKind::of_operation(it, topology);
                 let subject = Subject::new(kind, (it.keyspace, self.shown(&it.key)), topology);
                 ((SpanKind::Decision, kind.operation), Some(subject.into()))

@@ -30,12 +30,13 @@ const LEAST_STRIDE: u32 = 256;
 /// What a scan brings.
 pub(super) enum Kind {
     /// Keys in the order of partition and key.
-    Unsorted,
+    Unsorted {
+        /// Whether it may pass sparse partitions in rounds.
+        has_rounds: bool,
+    },
     /// Keys in the order of their bytes. Cursors and rows have its mark in place of a partition.
     Sorted {
         direction: Direction,
-        /// Factor by which each node is asked for more than its share of a page.
-        boost: usize,
         attributes_only: bool,
     },
     /// The number of keys. It goes through the partitions like an unsorted scan, and passes those
@@ -97,6 +98,8 @@ pub(in super::super) struct ScanFlight {
     /// Minimum number of keys that the next machine asks for. It grows while the scan passes over
     /// keys without a value.
     pub(super) stride: u32,
+    /// Factor by which a round asks each node for more than its share of the page.
+    pub(super) boost: usize,
     /// Where the page begins.
     pub(super) start: ScanCursor,
     /// Where the next machine starts, or `None` at the end.
@@ -185,8 +188,9 @@ pub(super) struct Run {
 pub(super) struct Round {
     /// The highest number of its partitions.
     pub(super) number: Epoch,
-    /// The first of them.
+    /// The first and the last of them.
     pub(super) first: PartitionId,
+    pub(super) last: PartitionId,
     /// The node of each source.
     pub(super) nodes: Vec<NodeId>,
     pub(super) machine: Gathering,
@@ -292,6 +296,19 @@ impl ScanFlight {
             ScanMachine::Run(run) => Some(&run.from),
             ScanMachine::Idle | ScanMachine::Round(_) => self.at.as_ref(),
         }
+    }
+
+    /// Returns the cursor of the partition after this one, unless the scan ends there.
+    pub(super) fn cursor_after(&self, partition: PartitionId) -> Option<ScanCursor> {
+        (partition < self.last).then(|| ScanCursor {
+            partition: PartitionId(partition.0 + 1),
+            after: None,
+        })
+    }
+
+    /// How many keys the next machine asks for.
+    pub(super) fn next_limit(&self) -> u32 {
+        self.stride.max(self.request.limit - self.page.found as u32)
     }
 
     pub(super) fn lengthen_stride(&mut self) {

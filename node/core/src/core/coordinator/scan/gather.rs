@@ -1,4 +1,4 @@
-//! The steps of sorted scans and counts, which ask each node once for all its partitions
+//! The rounds of scans and counts, which ask each node once for all its partitions
 //! (docs/protocol.md 2.12).
 
 use std::collections::BTreeMap;
@@ -24,6 +24,8 @@ const SPARE_KEYS: usize = 16;
 /// In later rounds of a page, a node is asked for this many times its part. With more, a large
 /// cluster would send more keys than the coordinator should merge at once.
 const LATER_BOOST: usize = 4;
+/// An unsorted scan makes a round only for at least so many partitions, and at most so many.
+const ROUND_PARTITIONS: (u64, u64) = (3, 4096);
 
 impl Coordinator {
     /// Starts the next machine of a scan, at `at`.
@@ -32,26 +34,26 @@ impl Coordinator {
             return;
         };
         scan.forget_gone(&at);
-        let (goal, first) = match &scan.kind {
-            Kind::Unsorted => return self.start_run(number, at, cx),
-            Kind::Sorted { direction, .. } => {
-                let wanted = scan.request.limit - scan.page.found as u32;
-                let goal = Goal::Keys {
-                    direction: *direction,
-                    after: at.after,
-                    limit: scan.stride.max(wanted),
-                    want_value: !scan.request.keys_only,
-                    wall: scan.op_id.wall(),
-                };
-                (goal, scan.first)
-            }
+        let keys = |direction| Goal::Keys {
+            direction,
+            after: at.after.clone(),
+            limit: scan.next_limit(),
+            want_value: !scan.request.keys_only,
+            wall: scan.op_id.wall(),
+        };
+        let (goal, span) = match &scan.kind {
+            Kind::Unsorted { has_rounds } => match end_of_page(scan, &at).filter(|_| *has_rounds) {
+                Some(last) => (keys(None), (at.partition, last)),
+                None => return self.start_run(number, at, cx),
+            },
+            Kind::Sorted { direction, .. } => (keys(Some(*direction)), (scan.first, scan.last)),
             Kind::Count(count) if count.is_disputed(&at) => return self.start_run(number, at, cx),
             Kind::Count(count) if count.covers(at.partition) => return scan.pass_counted(),
-            Kind::Count(_) => (Goal::Counts, at.partition),
+            Kind::Count(_) => (Goal::Counts, (at.partition, scan.last)),
         };
-        match plan_round(scan, goal, first, cx) {
+        match plan_round(scan, goal, span, cx) {
             Ok(round) => scan.machine = ScanMachine::Round(Box::new(round)),
-            Err(refused) => scan.failed = Some(refused),
+            Err(refused) => scan.fail_round(refused),
         }
     }
 
@@ -72,29 +74,43 @@ impl Coordinator {
         let ScanMachine::Round(round) = &mut scan.machine else {
             return;
         };
-        let task = match (round.machine.goal(), &scan.kind) {
-            (
-                Goal::Keys { after, limit, .. },
-                Kind::Sorted {
-                    direction, boost, ..
-                },
-            ) => {
+        let task = match round.machine.goal() {
+            Goal::Keys {
+                direction,
+                after,
+                limit,
+                ..
+            } => {
                 // The shares of all nodes together should not be much larger than the page.
-                let all = usize::from(scan.last.0 - scan.first.0) + 1;
-                let part = partitions.iter().count().saturating_mul(*boost).min(all);
+                let all = usize::from(round.last.0 - round.first.0) + 1;
+                let part = partitions
+                    .iter()
+                    .count()
+                    .saturating_mul(scan.boost)
+                    .min(all);
                 let part_of = |whole: usize| (whole as u64 * part as u64 / all as u64) as usize;
                 let keys = part_of(*limit as usize) * 5 / 4 + SPARE_KEYS;
                 let bytes = (2 * part_of(PAGE_BYTES)).min(free / (2 * round.nodes.len()));
-                GatherTask::Keys {
-                    direction: *direction,
-                    after: after.clone(),
-                    with_values: with_values.encode(),
-                    limit: (keys as u32).min(PAGE_ENTRIES),
-                    limit_bytes: bytes.min(PAGE_BYTES) as u32,
-                    attributes_only: scan.kind.is_attributes_only(),
+                let with_values = with_values.encode();
+                let limit = (keys as u32).min(PAGE_ENTRIES);
+                let limit_bytes = bytes.min(PAGE_BYTES) as u32;
+                match *direction {
+                    Some(direction) => GatherTask::Keys {
+                        direction,
+                        after: after.clone(),
+                        with_values,
+                        limit,
+                        limit_bytes,
+                        attributes_only: scan.kind.is_attributes_only(),
+                    },
+                    None => GatherTask::Partitions {
+                        with_values,
+                        limit,
+                        limit_bytes,
+                    },
                 }
             }
-            _ => GatherTask::Tallies {
+            Goal::Counts => GatherTask::Tallies {
                 wall: scan.op_id.wall(),
             },
         };
@@ -149,7 +165,10 @@ impl Coordinator {
                 ..
             }) => return,
             Reply::Gathered(_) if !has_capacity => {
-                return scan.failed = Some(super::too_many_scans());
+                scan.machine = ScanMachine::Idle;
+                self.in_flight_bytes -= scan.bytes;
+                self.in_flight_bytes += scan.recount_bytes();
+                return scan.fail_round(super::too_many_scans());
             }
             Reply::Gathered(gathered) => Ok(*gathered),
             Reply::Answer(Answer::Refused { status, .. }) => Err(status),
@@ -165,19 +184,20 @@ impl Coordinator {
         let Some(scan) = self.scans.get_mut(&number) else {
             return;
         };
-        scan.machine = ScanMachine::Idle;
+        let ScanMachine::Round(round) = std::mem::take(&mut scan.machine) else {
+            return;
+        };
         match (ending, &mut scan.kind) {
-            (
-                GatherEnding::Keys { items, upto },
-                Kind::Sorted {
-                    direction, boost, ..
-                },
-            ) => {
-                scan.at = upto.map(|key| direction.cursor(Some(key)));
-                // If the page needs another round, there were keys without a value, or one node
-                // has more than its part.
-                *boost = LATER_BOOST;
-                scan.lengthen_stride();
+            (GatherEnding::Keys { items, upto }, _) => {
+                scan.at = scan.cursor_after(round.last);
+                if let Some((partition, key)) = upto {
+                    let after = Some(key);
+                    scan.at = Some(ScanCursor { partition, after });
+                    // If the page needs another round, there were keys without a value, or one node
+                    // has more than its part.
+                    scan.boost = LATER_BOOST;
+                    scan.lengthen_stride();
+                }
                 scan.take_items(items);
             }
             (GatherEnding::Counts { counts, upto }, Kind::Count(count)) => {
@@ -188,7 +208,7 @@ impl Coordinator {
                 scan.pass_counted();
             }
             (GatherEnding::Failed(failure), _) => {
-                scan.failed = Some(reply::of_failure(failure, false));
+                scan.fail_round(reply::of_failure(failure, false))
             }
             _ => unreachable!("a round brings what its scan has asked for"),
         }
@@ -197,18 +217,47 @@ impl Coordinator {
     }
 }
 
-/// Starts a round over the partitions of a scan from `first` on.
+impl ScanFlight {
+    /// An unsorted page may end before the partition that has failed, so it continues in runs.
+    fn fail_round(&mut self, failure: Outcome) {
+        match &mut self.kind {
+            Kind::Unsorted { has_rounds } => *has_rounds = false,
+            _ => self.failed = Some(failure),
+        }
+    }
+}
+
+/// Estimates the last partition of an unsorted page from the partitions that it has passed. Returns
+/// `None` if a run is the better machine at `at`.
+fn end_of_page(scan: &ScanFlight, at: &ScanCursor) -> Option<PartitionId> {
+    let passed = u64::from(at.partition.0 - scan.asked_from.partition.0);
+    if passed == 0 || at.after.is_some() {
+        return None;
+    }
+    // On average, a cursor has half of its partition before it.
+    let halves = 2 * passed - u64::from(scan.asked_from.after.is_some());
+    let needed = (u64::from(scan.next_limit()) * halves).checked_div(2 * scan.page.found as u64);
+    let (fewest, most) = ROUND_PARTITIONS;
+    let left = u64::from(scan.last.0 - at.partition.0) + 1;
+    let count = needed
+        .map_or(most, |it| it + it / 8 + 1)
+        .min(most)
+        .min(left);
+    (count >= fewest).then(|| PartitionId(at.partition.0 + (count - 1) as u16))
+}
+
+/// Starts a round over the partitions from `first` to `last`.
 fn plan_round(
     scan: &ScanFlight,
     goal: Goal,
-    first: PartitionId,
+    (first, last): (PartitionId, PartitionId),
     cx: &Context<'_>,
 ) -> Result<Round, Outcome> {
     let keyspace = scan.request.keyspace;
     let (mut groups, mut group_of) = (Vec::<PartitionGroup>::new(), BTreeMap::new());
     let (mut nodes, mut source_of) = (Vec::<NodeId>::new(), BTreeMap::new());
     let (mut highest, mut hedge_after) = (Epoch(0), Duration::ZERO);
-    for partition in (first.0..=scan.last.0).map(PartitionId) {
+    for partition in (first.0..=last.0).map(PartitionId) {
         let list = cx.placement.preference_list(keyspace, partition);
         let list = list.ok_or_else(|| Outcome::of(Status::UnknownKeyspace))?;
         // Partitions with the same replicas share their list. Its address decides no order.
@@ -238,7 +287,7 @@ fn plan_round(
         }
         groups[group].partitions.push(partition);
     }
-    hedge_after += PARTITION_ALLOWANCE * (u32::from(scan.last.0 - first.0) + 1);
+    hedge_after += PARTITION_ALLOWANCE * (u32::from(last.0 - first.0) + 1);
     if goal == Goal::Counts {
         hedge_after += TALLY_ALLOWANCE;
     }
@@ -248,6 +297,7 @@ fn plan_round(
     Ok(Round {
         number: highest,
         first,
+        last,
         nodes,
         machine,
         sent: BTreeMap::new(),

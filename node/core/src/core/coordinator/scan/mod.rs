@@ -4,7 +4,8 @@
 //! partitions that have the same replicas. A key about which the replicas disagree gets a read of
 //! its own. If the keyspace has all wanted keys in one partition, only that one is scanned.
 //!
-//! A sorted scan asks all nodes at once instead, in rounds ([`gather`]). A count does both.
+//! A sorted scan asks all nodes at once instead, in rounds ([`gather`]). A count does both, and so
+//! does an unsorted scan whose page spans many partitions.
 
 mod flight;
 mod gather;
@@ -40,7 +41,10 @@ impl Coordinator {
         consistency: Option<Consistency>,
         cx: &mut Context<'_>,
     ) {
-        self.begin_scan(caller, request, consistency, Kind::Unsorted, cx);
+        let kind = Kind::Unsorted {
+            has_rounds: cx.has_version(Version::FAR_WORK),
+        };
+        self.begin_scan(caller, request, consistency, kind, cx);
     }
 
     /// Checks a client's sorted scan and starts it. With `attributes_only`, its values are empty.
@@ -55,7 +59,6 @@ impl Coordinator {
     ) {
         let kind = Kind::Sorted {
             direction,
-            boost: 1,
             attributes_only,
         };
         self.begin_scan(caller, request, consistency, kind, cx);
@@ -106,7 +109,7 @@ impl Coordinator {
         };
         let (lowest, highest) = match kind {
             Kind::Sorted { direction, .. } => (direction.mark(), direction.mark()),
-            Kind::Unsorted | Kind::Count(_) => (first, last),
+            Kind::Unsorted { .. } | Kind::Count(_) => (first, last),
         };
         let cursor = request.cursor.take();
         let cursor = cursor.filter(|cursor| cursor.partition >= lowest);
@@ -152,6 +155,7 @@ impl Coordinator {
             asked_from: start.clone(),
             kind,
             stride: 0,
+            boost: 1,
             at: Some(start.clone()).filter(|start| start.partition <= highest),
             first,
             last,
@@ -233,7 +237,7 @@ impl Coordinator {
         let is_outdated = match &scan.machine {
             ScanMachine::Idle => false,
             ScanMachine::Run(run) => has_changed(run.from.partition, run.last, run.number),
-            ScanMachine::Round(round) => has_changed(round.first, scan.last, round.number),
+            ScanMachine::Round(round) => has_changed(round.first, round.last, round.number),
         };
         if is_outdated {
             scan.at = scan.resume_at().cloned();
@@ -423,7 +427,7 @@ fn check_kind(
     let at = request.cursor.as_ref().map(|cursor| cursor.partition);
     let fits = at.is_none_or(|at| match kind {
         Kind::Sorted { direction, .. } => at == direction.mark(),
-        Kind::Unsorted | Kind::Count(_) => at <= end,
+        Kind::Unsorted { .. } | Kind::Count(_) => at <= end,
     });
     if !fits {
         let marks = [Direction::Ascending, Direction::Descending].map(Direction::mark);
@@ -433,7 +437,7 @@ fn check_kind(
             invalid("the cursor names no partition of this cluster")
         };
     }
-    if matches!(kind, Kind::Unsorted) {
+    if matches!(kind, Kind::Unsorted { .. }) {
         return Ok(());
     }
     let bounds = [&request.prefix, &request.start, &request.end];

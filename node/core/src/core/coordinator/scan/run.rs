@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use dunlin_protocol::availability::Access;
-use dunlin_protocol::message::{PeerRequest, ReplicaScan, ScanCursor};
+use dunlin_protocol::message::{PeerRequest, ReplicaScan, ScanCursor, ScanRequest};
 use dunlin_protocol::{Action, Key, Outcome, PartitionId, Status};
 use dunlin_quorum::{PageRequest, Scan, ScanEnding, ScanPlan};
 
@@ -14,6 +14,9 @@ use crate::core::coordinator::own::own_request;
 use crate::core::coordinator::requests::request_id;
 use crate::core::coordinator::selection::{Selection, plan_read};
 use crate::core::coordinator::{Context, Coordinator, Requester, reply};
+
+/// Maximum number of partitions in a run that shows how sparse a range is.
+const SAMPLE: u16 = 16;
 
 impl Coordinator {
     /// Starts a machine over the next partitions that have the same replicas.
@@ -34,6 +37,10 @@ impl Coordinator {
         let end = match scan.kind {
             // Most other partitions need only their tallies.
             Kind::Count(_) => at.partition,
+            // A round passes the others sooner, if the range is sparse.
+            Kind::Unsorted { has_rounds: true } if is_filtered(&scan.request) => {
+                PartitionId(at.partition.0.saturating_add(SAMPLE - 1)).min(scan.last)
+            }
             _ => scan.last,
         };
         for partition in (at.partition.0..end.0).map(|before| PartitionId(before + 1)) {
@@ -48,7 +55,7 @@ impl Coordinator {
             Err(refused) => return scan.failed = Some(refused),
         };
         let (order, speculate_after) = plan_read(&target, &list, cx);
-        let limit = scan.stride.max(scan.request.limit - scan.page.found as u32);
+        let limit = scan.next_limit();
         let from = at.clone();
         let after = at.after.map(|key| (at.partition, key));
         let plan = ScanPlan {
@@ -162,11 +169,7 @@ impl Coordinator {
                 partition,
                 after: Some(key),
             }),
-            None if run.last < scan.last => Some(ScanCursor {
-                partition: PartitionId(run.last.0 + 1),
-                after: None,
-            }),
-            None => None,
+            None => scan.cursor_after(run.last),
         };
         scan.take_items(items);
         // The replicas' pages are gone, and only their rows are left.
@@ -186,4 +189,8 @@ impl Coordinator {
         let request = own_request(keyspace, key, scan.options, op_id, action, timeout, cx);
         self.launch(requester, request, scan.deadline, cx);
     }
+}
+
+fn is_filtered(request: &ScanRequest) -> bool {
+    !(request.prefix.is_empty() && request.start.is_empty() && request.end.is_empty())
 }

@@ -95,7 +95,10 @@ impl Coordinator {
         // Only `each-quorum` asks more of a proposer than the operation's level says.
         let regional =
             (flight.selection.scope == Scope::EachRegion).then_some(Consistency::EachQuorum);
-        let request = if has_terms && (flight.options.names_regions || regional.is_some()) {
+        let request = if flight.settles {
+            let epoch = cx.placement.epoch();
+            PeerRequest::Settle(Operation { epoch, ..operation })
+        } else if has_terms && (flight.options.names_regions || regional.is_some()) {
             PeerRequest::OperateAt(operation, Terms::of(regional))
         } else {
             PeerRequest::Operate(operation)

@@ -22,7 +22,7 @@ pub(super) use key::SerialKeys;
 use std::time::Duration;
 
 use dunlin_protocol::{Action, Failure, Mark, Outliers, Status};
-use dunlin_protocol::{Outcome, ReplicaSet};
+use dunlin_protocol::{Outcome, ReplicaSet, Version};
 use dunlin_quorum::{Read, Scope};
 
 use super::flight::Flight;
@@ -31,7 +31,7 @@ use super::machine::Machine;
 use super::ordering::due_at;
 use super::requests::Requests;
 use super::selection::serial_is_off;
-use super::{Context, Coordinator, reply};
+use super::{Context, Coordinator, Route, reply};
 
 /// How many nodes get an operation before this one decides it.
 const MOST_HAND_OVERS: usize = 2;
@@ -56,7 +56,7 @@ impl Coordinator {
         }
         // A proposer's stamps exceed the id. The node that hands an operation over has waited.
         if !matches!(flight.requester, Requester::Peer(_))
-            && !flight.settles()
+            && !flight.settles
             && let Some(until) = due_at(flight.operation.op_id, cx)
             && let Some(flight) = self.flights.get_mut(&number)
         {
@@ -164,7 +164,10 @@ impl Coordinator {
             Requester::Client(_) | Requester::Scan { .. } | Requester::Quota(_) => true,
             // It stays in the region to which it goes, and so never comes back.
             Requester::Peer(_) => flight.serial.is_from_region && !near().contains(first),
-            Requester::Job(_, route) => route == super::Route::Step,
+            Requester::Job(_, Route::Settle) => {
+                list.quorums.spans_regions() && cx.has_version(Version::FAR_WORK)
+            }
+            Requester::Job(_, route) => route == Route::Step,
         };
         (may_leave && list.nodes[first] != self.me && flight.handed_to.len() < MOST_HAND_OVERS)
             .then_some(first)

@@ -39,7 +39,7 @@ impl Coordinator {
         serial.operation_bytes += bytes;
         let replicas = serial.requests.list.replicas;
         let need = match flight.options.consistency.base_level() {
-            _ if flight.settles() => usize::MAX,
+            _ if flight.settles => usize::MAX,
             _ if !operation.action.is_write() => 0,
             _ if flight.selection.scope == Scope::EachRegion => Attempt::EACH_REGION,
             Level::All if replicas > 1 => usize::MAX,
