@@ -1,5 +1,6 @@
 //! `Attempt`: what a proposer is asked for, and its bounds.
 
+use dunlin_protocol::transaction::Step;
 use dunlin_protocol::{Action, Condition, Mutation, OpId};
 
 /// One attempt at an operation on the proposer's key.
@@ -7,6 +8,8 @@ use dunlin_protocol::{Action, Condition, Mutation, OpId};
 pub struct Attempt {
     /// What the operation does. A read always returns the value.
     pub action: Action,
+    /// The step of a transaction that it takes. Its action is then [`Step::action`].
+    pub step: Option<Box<Step>>,
     /// The id of the operation. All attempts at it have the same.
     pub op_id: OpId,
     /// Whether an earlier attempt or a plain write may have been sent.
@@ -50,9 +53,7 @@ impl Attempt {
             Action::Write {
                 mutation: Mutation::Edit { edit, .. },
                 ..
-            } if dunlin_protocol::transaction::payload(&self.action).is_none() => {
-                edit.appended().map(|bytes| bytes.len())
-            }
+            } if self.step.is_none() => edit.appended().map(|bytes| bytes.len()),
             _ => None,
         }
     }

@@ -46,6 +46,18 @@ impl Key {
         key.starts_with(Self::INTERNAL) && !prefix.starts_with(Self::INTERNAL)
     }
 
+    /// The prefix of the internal keys that hold the decisions of transactions.
+    #[doc(hidden)]
+    pub const BOOKKEEPING: &[u8] =
+        b"\xff\xf8\xfc\xf5\xfe\xf9\xf7\xfb\xf6\xfd\xfa\xf5\xf8\xfe\xf7\xfc\xf5\xf5";
+
+    /// Returns whether a key holds Dunlin's own bookkeeping, and nothing of a tenant.
+    #[doc(hidden)]
+    #[inline]
+    pub fn is_bookkeeping(key: &[u8]) -> bool {
+        key.starts_with(Self::BOOKKEEPING)
+    }
+
     /// How the keys end that clients read to probe a node.
     #[doc(hidden)]
     pub const PROBE: &str = "\0probe";

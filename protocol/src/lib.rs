@@ -53,6 +53,7 @@ mod s3_keys;
 mod shared;
 mod status;
 pub mod system;
+mod task;
 mod time;
 mod tokens;
 mod topology;
@@ -93,6 +94,7 @@ pub use request_options::RequestOptions;
 pub use rights::{Forbidden, Right, Rights};
 pub use s3_keys::{AccessKey, S3Key, S3Seed};
 pub use status::{Retry, Status, UnknownStatus};
+pub use task::Task;
 pub use time::{
     Ballot, ClockSkew, DrawError, HybridClock, Millis, Now, OpId, ParseKeyError, ParseStampError,
     RESERVE_STEP, Stamp, Tick, Times, parse_idempotency_key,

@@ -1,7 +1,6 @@
 //! Transactions on several keys (docs/protocol.md 2.13).
 //!
-//! [`Action`] is frozen, so a transaction and each of its [`Step`]s travel like a
-//! [`Command`](crate::Command): as an append with conditions that contradict each other.
+//! A transaction and its [`Step`]s travel as appends, which [`Task`](crate::Task) decodes.
 
 use bytes::Bytes;
 use serde::de::DeserializeOwned;
@@ -24,10 +23,10 @@ pub const MAX_BYTES: usize = 1 << 20;
 /// What each item counts besides its key and values, so that the decision fits into one value.
 pub const ITEM_BYTES: usize = 160;
 
-const MARKER: [Condition; 3] = [Condition::Absent, Condition::Present, Condition::Absent];
-/// Follows [`Key::INTERNAL`] in the key of a decision.
-const DECISION: &[u8] = b"\xf5\xf5";
-/// The id follows in octal digits from this byte up, so that it has no partition key delimiter.
+pub(crate) const MARKER: [Condition; 3] =
+    [Condition::Absent, Condition::Present, Condition::Absent];
+/// In the key of a decision, the id follows [`Key::BOOKKEEPING`] in octal digits from this byte up,
+/// so that it has no partition key delimiter.
 const ZERO: u8 = 0xf8;
 const DIGITS: u32 = u128::BITS.div_ceil(3);
 
@@ -116,6 +115,27 @@ pub enum Step {
     Release(OpId, Option<Update>),
 }
 
+impl Step {
+    /// Returns the action of an operation whose step is decoded. It has none of the step's bytes.
+    pub fn action() -> Action {
+        carrying(Bytes::new())
+    }
+
+    /// The size of the value that it carries.
+    pub fn byte_len(&self) -> usize {
+        match self {
+            Self::Decide { value, .. } => value.len(),
+            Self::Release(_, Some(update)) => update.content.byte_len(),
+            Self::Claim { .. } | Self::Release(_, None) => 0,
+        }
+    }
+
+    /// Whether others may be waiting for it, so that it bypasses the limits of queues.
+    pub fn unblocks(&self) -> bool {
+        !matches!(self, Self::Claim { .. })
+    }
+}
+
 /// Encodes a part of a transaction.
 pub fn encode(value: &impl Serialize) -> Bytes {
     rmp_serde::to_vec(value).expect("memory takes it").into()
@@ -128,7 +148,7 @@ pub fn decode<T: DeserializeOwned>(content: Option<&Content>) -> Option<T> {
 
 /// Returns a request with its mutations in another form, or `None` if that changes nothing.
 pub fn in_form(request: &[u8], form: fn(&Mutation) -> Mutation) -> Option<Bytes> {
-    let (mut items, mut differs) = (rmp_serde::from_slice::<Vec<Item>>(request).ok()?, false);
+    let (mut items, mut differs) = (items_in(request)?, false);
     for mutation in items.iter_mut().filter_map(|it| it.mutation.as_mut()) {
         let other = form(mutation);
         differs |= other != *mutation;
@@ -139,8 +159,12 @@ pub fn in_form(request: &[u8], form: fn(&Mutation) -> Mutation) -> Option<Bytes>
 
 /// Returns the action that carries a transaction's items, or a step.
 pub fn to_action(value: &impl Serialize) -> Action {
+    carrying(encode(value))
+}
+
+fn carrying(bytes: Bytes) -> Action {
     let edit = Edit::Append {
-        bytes: encode(value),
+        bytes,
         max_len: None,
     };
     Action::Write {
@@ -164,14 +188,20 @@ pub fn payload(action: &Action) -> Option<&Bytes> {
     }
 }
 
-/// Undoes [`to_action`].
-pub fn from_action<T: DeserializeOwned>(action: &Action) -> Option<T> {
-    rmp_serde::from_slice(payload(action)?).ok()
+/// Decodes a step. The items of a transaction are an array, which is none.
+pub(crate) fn step_in(payload: &[u8]) -> Option<Box<Step>> {
+    let is_array = matches!(payload.first(), Some(0x90..=0x9f | 0xdc | 0xdd));
+    (!is_array).then(|| rmp_serde::from_slice(payload).ok())?
+}
+
+/// Decodes the items of a transaction.
+pub fn items_in(request: &[u8]) -> Option<Vec<Item>> {
+    rmp_serde::from_slice(request).ok()
 }
 
 /// Returns the key that has the decision of a try.
 pub fn decision_key(id: OpId) -> Key {
-    let mut bytes = [Key::INTERNAL, DECISION].concat();
+    let mut bytes = Key::BOOKKEEPING.to_vec();
     bytes.extend(
         (0..DIGITS)
             .rev()
@@ -183,7 +213,7 @@ pub fn decision_key(id: OpId) -> Key {
 /// Undoes [`decision_key`].
 #[inline]
 pub fn decided_by(key: &[u8]) -> Option<OpId> {
-    let id = key.strip_prefix(Key::INTERNAL)?.strip_prefix(DECISION)?;
+    let id = key.strip_prefix(Key::BOOKKEEPING)?;
     let add =
         |sum: u128, digit: &u8| Some(sum.checked_mul(8)? | u128::from(digit.checked_sub(ZERO)?));
     id.iter()
@@ -221,7 +251,7 @@ pub fn check(items: &[Item], len: usize) -> Result<(), Outcome> {
                 item.key
             ));
         }
-        if decided_by(item.key.as_bytes()).is_some() {
+        if Key::is_bookkeeping(item.key.as_bytes()) {
             return invalid(format!("the key of item {at} is reserved"));
         }
         match &item.mutation {

@@ -67,7 +67,7 @@ pub use engine::read::pinned::Pinned;
 pub use engine::read::range::ScanRange;
 pub use engine::read::sorted::SortedRange;
 pub use engine::read::visited::Visited;
-pub use engine::write::prepared::Prepared;
+pub use engine::write::prepared::{Exemption, Prepared};
 pub use engine::write::staged::Staged;
 pub use entry::{Entry, Stored, Updated};
 pub use error::{

@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use dunlin_protocol::message::{ClientReply, ReplyBody};
-use dunlin_protocol::transaction::decided_by;
 use dunlin_protocol::{Action, Counts, Millis, Mutation, OpId, Outcome, Status, Tick, Times};
 
 use super::sending::SLOWEST_LINK;
@@ -106,7 +105,7 @@ impl Attempts {
         match outcome.status {
             // A transaction's id is in its key, so only its caller can replace it.
             Status::NotApplied | Status::Redraw | Status::OpExpired | Status::ClockSkew
-                if decided_by(self.operation.key.as_bytes()).is_some()
+                if self.is_transaction
                     && (outcome.status == Status::NotApplied
                         || self.kind == Kind::Write(IdSource::Client) && !self.is_tried()) =>
             {
@@ -162,11 +161,7 @@ impl Attempts {
                 // A held transaction is refused early, until an attempt has too little time for
                 // that.
                 let is_last = self.pause_until.max(now) + super::sending::SHORTEST > self.deadline;
-                if is_last
-                    && self.counted == 0
-                    && self.done.is_none()
-                    && decided_by(self.operation.key.as_bytes()).is_some()
-                {
+                if is_last && self.counted == 0 && self.done.is_none() && self.is_transaction {
                     self.end();
                 }
             }

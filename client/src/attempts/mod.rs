@@ -15,7 +15,7 @@ use std::time::Duration;
 use dunlin_protocol::message::{ClientReply, ReplyBody};
 use dunlin_protocol::{
     Action, Consistency, Epoch, Key, KeyspaceId, Level, Mark, Millis, NodeId, OpId, Operation,
-    Outcome, RequestOptions, Stamp, Status, Tick,
+    Outcome, RequestOptions, Stamp, Status, Task, Tick,
 };
 
 use crate::session::Session;
@@ -103,6 +103,8 @@ pub enum Event {
 pub struct Attempts {
     operation: Operation,
     kind: Kind,
+    /// Whether it runs a transaction, or asks about one.
+    is_transaction: bool,
     /// The stamp that a write must exceed, because its session has seen it.
     floor: Stamp,
     timeout: Duration,
@@ -220,6 +222,7 @@ impl Attempts {
         };
         Self {
             floor: operation.seen,
+            is_transaction: (Task::of(&operation.key, &operation.action).transaction()).is_some(),
             operation: Operation {
                 is_foreign: kind == Kind::Write(IdSource::Caller),
                 ..operation

@@ -4,8 +4,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use dunlin_protocol::Task;
 use dunlin_protocol::phrase::SUPERSEDED;
-use dunlin_protocol::transaction::decided_by;
 use dunlin_protocol::{Action, Consistency, Level, OpId, Operation, Outcome, Status};
 
 use super::{Core, Ended};
@@ -75,7 +75,7 @@ impl Core {
                 doubt
             };
         }
-        let is_transaction = decided_by(write.key.as_bytes()).is_some();
+        let is_transaction = matches!(Task::of(&write.key, &write.action), Task::Transact(..));
         match &mut write.action {
             _ if is_serial_off => return doubt,
             // Its attempt has already looked for an earlier commit.

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use dunlin_protocol::{
     Attributes, Bound, Condition, Edit, Expiry, Level, Mutation, OpId, Receipt, Stamp, Status,
-    WHOLE_LEN, number_in, parse_idempotency_key,
+    Task, WHOLE_LEN, number_in, parse_idempotency_key,
 };
 use dunlin_protocol::{Command, Consistency, Millis, RegionalReceipt, Version};
 
@@ -343,6 +343,13 @@ impl Write {
     /// Applies the write only if this condition holds, too. A write has at most eight.
     pub fn condition(mut self, condition: Condition) -> Self {
         self.conditions.push(condition);
+        if let Mutation::Edit {
+            edit: Edit::Append { .. },
+            ..
+        } = self.mutation
+        {
+            Task::unmark(&mut self.conditions);
+        }
         self
     }
 

@@ -145,7 +145,8 @@ impl Proposer {
                 }
                 Ok(Step::Follows { record, answer }) => {
                     present = record;
-                    item.is_proposed = matches!(answer, Reply::Own { .. }) || item.step.is_some();
+                    item.is_proposed =
+                        matches!(answer, Reply::Own { .. }) || item.attempt.step.is_some();
                     if let Reply::Own {
                         number: Some(number),
                     } = answer
@@ -268,7 +269,7 @@ impl Proposer {
             ending: Ending::Read { record },
             is_sure: found.stable && found.has_entry && attempt.need == 0,
         };
-        if let Some(step) = &item.step {
+        if let Some(step) = &item.attempt.step {
             return Ok(match case.judge_step(step) {
                 Stepped::Incomplete => Step::Incomplete,
                 Stepped::Blocked => Step::Blocked,

@@ -1,6 +1,5 @@
 //! `Item`: an operation in the hands of a proposer.
 
-use dunlin_protocol::transaction::{self, Step};
 use dunlin_protocol::{Action, Canary, Command, Failure, Quorums, ReplicaSet, Stamp, Tick};
 
 use crate::attempt::Attempt;
@@ -12,8 +11,6 @@ pub(super) struct Item {
     /// The driver's number of the operation.
     pub(super) number: u64,
     pub(super) attempt: Attempt,
-    /// The step of a transaction that its action carries.
-    pub(super) step: Option<Box<Step>>,
     /// Number of round trips that were made for it.
     pub(super) round_trips: u32,
     /// Number of replicas that confirmed the decision that its answer rests on.
@@ -48,7 +45,6 @@ impl Item {
     pub(super) fn new(number: u64, attempt: Attempt) -> Self {
         Self {
             number,
-            step: transaction::from_action(&attempt.action),
             attempt,
             round_trips: 0,
             confirmed: 0,
@@ -81,7 +77,7 @@ impl Item {
 
     /// Notes that these replicas may hold an abandoned proposal that applies it.
     pub(super) fn expose(&mut self, holders: ReplicaSet) {
-        if self.step.is_some() {
+        if self.attempt.step.is_some() {
             // A step is never refused, so it has nothing to withdraw.
             self.in_doubt |= !holders.is_empty();
         } else if !Canary::RefusalLeavesProposal.is_planted() {
@@ -108,7 +104,7 @@ impl Item {
         let action = &self.attempt.action;
         matches!(action, Action::Write { conditions, .. } if !conditions.is_empty())
             && !Command::is_marked(action)
-            && self.step.is_none()
+            && self.attempt.step.is_none()
     }
 
     /// Whether the operation takes turns with others (docs/protocol.md 1.12).

@@ -241,7 +241,7 @@ impl Proposer {
         if cx.clock.observe(item.attempt.op_id, cx.now.wall).is_err() {
             return self.finish(item, Ending::ClockSkew);
         }
-        if !slack.is_zero() && item.attempt.action.is_write() && item.step.is_none() {
+        if !slack.is_zero() && item.attempt.action.is_write() && item.attempt.step.is_none() {
             // A blind write waits for one turn at a time, also behind a long queue.
             let hold = item.attempt.compares().then(|| self.longest_hold());
             item.held_until = Some(cx.now.tick + hold.map_or(slack, |it| it.min(slack)));

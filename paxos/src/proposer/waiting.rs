@@ -82,7 +82,7 @@ impl Proposer {
             waiters.recheck_at = now + first.max(waited.min(LAST_RECHECK));
         }
         // A younger transaction mostly ends sooner than its abort would.
-        let is_older = |it: &Item| it.step.is_some() && it.attempt.op_id < claim.op_id;
+        let is_older = |it: &Item| it.attempt.step.is_some() && it.attempt.op_id < claim.op_id;
         let age = waited.max(cx.now.wall.since(claim.stamp.wall()));
         waiters.is_overdue = age >= ABANDONED_AFTER.max(8 * round_trip)
             || waited >= first && waiters.items.iter().any(is_older);
@@ -118,11 +118,12 @@ impl Proposer {
 
 impl Item {
     pub(super) fn releases(&self) -> bool {
-        matches!(self.step.as_deref(), Some(Step::Release(..)))
+        matches!(self.attempt.step.as_deref(), Some(Step::Release(..)))
     }
 
     /// Whether it claims the key for another transaction than this one.
     pub(super) fn is_rival_of(&self, holder: OpId) -> bool {
-        matches!(self.step.as_deref(), Some(Step::Claim { .. })) && self.attempt.op_id != holder
+        matches!(self.attempt.step.as_deref(), Some(Step::Claim { .. }))
+            && self.attempt.op_id != holder
     }
 }

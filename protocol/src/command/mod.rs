@@ -49,7 +49,7 @@ pub enum CommandError {
 impl Command {
     /// The conditions that mark an append as an encoded command. They contradict each other, so a
     /// node that does not know the command changes nothing.
-    const MARKER: [Condition; 2] = [Condition::Absent, Condition::Present];
+    pub(crate) const MARKER: [Condition; 2] = [Condition::Absent, Condition::Present];
 
     /// Returns the command that a write with these conditions and this edit stands for.
     pub fn decode(conditions: &[Condition], edit: &Edit) -> Self {

@@ -54,6 +54,7 @@ fn try_store(
         Prepared {
             found,
             staged: None,
+            is_exempt: None,
         },
         Some(record),
         Millis(1),
@@ -301,6 +302,7 @@ fn updates_with_found_entries_agree_with_the_model() {
             let prepared = Prepared {
                 found: of_key,
                 staged,
+                is_exempt: None,
             };
             disk.watch(true);
             let done = engine.try_update(

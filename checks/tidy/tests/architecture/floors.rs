@@ -15,6 +15,7 @@ const FLOORS: &[(&str, &[&str])] = &[
             "availability codec",
             "frame",
             "answer message",
+            "task",
             "register request_options transaction",
             "command operation",
             "condition mutation receipt",

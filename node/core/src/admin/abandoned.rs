@@ -7,7 +7,6 @@ use bytes::Bytes;
 use dunlin_client::{Client, NodeId, boxed, join_all, retry};
 use dunlin_protocol::message::{PageEntry, RegionChange, ReplicaPage, Unit};
 use dunlin_protocol::register::{RecordView, View};
-use dunlin_protocol::transaction::decided_by;
 use dunlin_protocol::{
     ChunkKey, Condition, Consistency, Content, Epoch, Key, Keyspace, Level, Manifest, Millis,
     PartitionId, RecordHead, Stamp, Topology,
@@ -143,7 +142,7 @@ impl LostWrites<'_> {
             let views = holders.filter_map(|it| it.0.pop_front()).map(|it| it.view);
             let views = Vec::from_iter(views);
             self.has_open_transaction |= latest(&views).iter().any(|it| it.head.is_claimed());
-            if decided_by(least.1.as_bytes()).is_none() {
+            if !Key::is_bookkeeping(least.1.as_bytes()) {
                 keys.push((least.1.clone(), views));
             }
             self.after = Some(least);

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use dunlin_protocol::message::{ClientRequest, ScanRequest};
-use dunlin_protocol::{Action, Command, Edit, Level, Mutation, Operation, Status, Topology};
+use dunlin_protocol::{Action, Edit, Level, Mutation, Operation, Status, Task, Topology};
 use dunlin_protocol::{Consistency, KeyspaceId};
 
 /// The nodes poll their own records, such as tokens. That is not counted as traffic.
@@ -112,12 +112,12 @@ impl RequestKind {
                 mutation,
             } => match mutation {
                 Mutation::Edit { edit, .. } => match edit {
-                    _ if dunlin_protocol::transaction::payload(&operation.action).is_some() => {
-                        "transact"
-                    }
-                    _ if Command::is_marked(&operation.action) => "hash",
                     Edit::Increment { .. } => "incr",
-                    Edit::Append { .. } => "append",
+                    Edit::Append { .. } => match Task::of(&operation.key, &operation.action) {
+                        Task::Transact(..) | Task::Step(_) => "transact",
+                        Task::Command => "hash",
+                        _ => "append",
+                    },
                     Edit::Keep => "expire",
                 },
                 _ if !conditions.is_empty() => "cas",

@@ -126,6 +126,7 @@ impl World {
                 0
             },
             wants_current: true,
+            step: None,
         };
         let machine = match self.nodes[node].proposer {
             Some(machine) => machine,

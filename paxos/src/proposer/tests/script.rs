@@ -39,6 +39,7 @@ impl Script {
             tried: false,
             need: 0,
             wants_current: false,
+            step: None,
             plain: crate::Plain::Stored,
         };
         Self {

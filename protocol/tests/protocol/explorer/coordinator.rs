@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use dunlin_paxos::{Config, Ending as SerialEnding, Proposer};
 use dunlin_protocol::register::{RegisterReply, RegisterRequest};
-use dunlin_protocol::transaction::{Step as Claiming, Update, to_action};
+use dunlin_protocol::transaction::{Step as Claiming, Update};
 use dunlin_protocol::{
     Action, Answer as Reply, Attributes, Condition, Content, Level, Millis, Mutation, OpId,
     Quorums, Record, ReplicaSet, Stamp, Tick,
@@ -63,7 +63,7 @@ impl Task {
                 mutation(new),
             ),
             Self::Outcome(_) => Action::Outcome,
-            Self::Claim | Self::Release { .. } => to_action(&Claiming::Claim { wants_value: true }),
+            Self::Claim | Self::Release { .. } => Claiming::action(),
             Self::Read | Self::Collect => Action::Read { value: true },
         }
     }
@@ -100,9 +100,10 @@ pub(crate) struct Attempt {
 }
 
 impl Attempt {
-    fn action(&self) -> Action {
+    fn step(&self) -> Option<Claiming> {
         let (Task::Release { new, .. }, Some((owner, answer))) = (self.task, self.claim) else {
-            return self.task.action();
+            let is_step = matches!(self.task, Task::Claim | Task::Release { .. });
+            return is_step.then_some(Claiming::Claim { wants_value: true });
         };
         let update = match answer {
             Some(Answer::Claimed(_, claim)) => Some(Update {
@@ -112,7 +113,7 @@ impl Attempt {
             }),
             _ => None,
         };
-        to_action(&Claiming::Release(owner, update))
+        Some(Claiming::Release(owner, update))
     }
 }
 
@@ -463,7 +464,8 @@ fn propose(
     let seed = subject.hlc() ^ now.0;
     let attempt = dunlin_paxos::Attempt {
         plain: dunlin_paxos::Plain::Stored,
-        action: attempt.action(),
+        action: attempt.task.action(),
+        step: attempt.step().map(Box::new),
         op_id: subject,
         tried,
         need: 0,

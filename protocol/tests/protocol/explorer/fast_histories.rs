@@ -103,6 +103,7 @@ impl Key {
             proposer.allow_fast_round(local, Duration::ZERO);
         }
         let attempt = Attempt {
+            step: None,
             plain: dunlin_paxos::Plain::Stored,
             action: task.action(),
             op_id: clock.generate(self.now),

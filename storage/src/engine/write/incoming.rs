@@ -1,7 +1,6 @@
 //! `Incoming`: the record that comes with a change, and what the change asks of the log.
 
-use dunlin_protocol::register::{Change, Register};
-use dunlin_protocol::transaction::decided_by;
+use dunlin_protocol::register::Change;
 use dunlin_protocol::{KeyspaceId, Millis, Record, RecordHead};
 
 use crate::engine::write::staged::Staged;
@@ -77,22 +76,6 @@ pub(crate) fn demand(
         is_commit: matches!(change, Change::Commit { .. }),
         must_sync: matches!(change, Change::Promise { .. } | Change::Accept { .. }),
     }
-}
-
-/// Whether a change ends a claim, or decides that a transaction has no writes. Keys would stay
-/// blocked without it, so it is exempt too.
-#[inline]
-pub(crate) fn unblocks(
-    key: KeyRef<'_>,
-    change: &Change,
-    record: Option<RecordHead>,
-    old: &Register<crate::place::Place>,
-) -> bool {
-    let is_abort = |it: RecordHead| it.value_len < 16 && decided_by(key.key).is_some();
-    let held = [old.record.as_ref(), old.pending.as_ref().map(|it| &it.1)];
-    matches!(change, Change::Accept { .. })
-        && (held.into_iter().flatten().any(|it| it.head.is_claimed())
-            || record.is_some_and(is_abort))
 }
 
 /// Whether a key holds the topology or belongs to the keyspace `system`. The internal keys there

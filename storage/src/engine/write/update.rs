@@ -8,7 +8,7 @@ use crate::engine::Engine;
 use crate::engine::counters::count;
 use crate::engine::read::found::Found;
 use crate::engine::write::incoming::{Incoming, demand};
-use crate::engine::write::prepared::Prepared;
+use crate::engine::write::prepared::{Exemption, Prepared};
 use crate::engine::write::staged::Staged;
 use crate::entry::{Entry, Updated};
 use crate::error::{ReadError, WriteError};
@@ -39,7 +39,7 @@ impl Engine {
         rule: impl FnOnce(&Register<Place>) -> (R, Option<Change>),
     ) -> Result<Updated<R>, WriteError> {
         let record = Incoming::of(record);
-        self.update_with(key, None, Wait::Allowed, record, stored_at, rule)
+        self.update_with(key, (None, None), Wait::Allowed, record, stored_at, rule)
     }
 
     /// Like [`update`](Self::update), with a record that was [staged](Self::stage). If the change
@@ -55,7 +55,7 @@ impl Engine {
         rule: impl FnOnce(&Register<Place>) -> (R, Option<Change>),
     ) -> Result<Updated<R>, WriteError> {
         let record = Incoming::staged(&staged, key);
-        self.update_with(key, None, Wait::Allowed, record, stored_at, rule)
+        self.update_with(key, (None, None), Wait::Allowed, record, stored_at, rule)
     }
 
     /// Like [`update`](Self::update), but never waits for the disk. `prepared` is what another
@@ -76,19 +76,30 @@ impl Engine {
         stored_at: Millis,
         rule: impl FnOnce(&Register<Place>) -> (R, Option<Change>),
     ) -> Result<Updated<R>, WriteError> {
-        let Prepared { found, staged } = prepared;
+        let Prepared {
+            found,
+            staged,
+            is_exempt,
+        } = prepared;
         let record = match &staged {
             Some(staged) => Incoming::staged(staged, key),
             None => Incoming::of(record),
         };
-        self.update_with(key, found, Wait::Never, record, stored_at, rule)
+        self.update_with(
+            key,
+            (found, is_exempt),
+            Wait::Never,
+            record,
+            stored_at,
+            rule,
+        )
     }
 
     #[inline]
     fn update_with<R>(
         &self,
         key: KeyRef<'_>,
-        found: Option<Found>,
+        (found, is_exempt): (Option<Found>, Option<Exemption>),
         wait: Wait,
         record: Incoming<'_>,
         stored_at: Millis,
@@ -115,7 +126,10 @@ impl Engine {
             }
             let mut frame = record.encode(key, &change, stored_at)?;
             let mut demand = demand(key, &change, head, self.spares_reserve(old));
-            demand.is_exempt |= super::incoming::unblocks(key, &change, head, old);
+            if let (Change::Accept { .. }, Some(head), Some(is_exempt)) = (change, head, is_exempt)
+            {
+                demand.is_exempt |= is_exempt(key.key, head, old);
+            }
             let (place, position) = self.log.append(
                 &mut frame.bytes,
                 demand,

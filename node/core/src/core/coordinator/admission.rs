@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use dunlin_membership::Placement;
+use dunlin_protocol::transaction::Step;
 use dunlin_protocol::{
     Action, Attributes, Canary, ChunkKey, Condition, Edit, Keyspace, KeyspaceId, Level, LoadClass,
     Manifest, Mark, Millis, Mutation, OpId, Operation, Outcome, Partitioning, Stamp, Status,
@@ -34,7 +35,16 @@ impl Coordinator {
             .and_then(|()| shed(requester, request, cx))
             .inspect_err(|it| self.note_refusal(*requester, operation, it, cx))?;
         let keyspace = keyspace_of(operation.keyspace, cx.placement.topology())?;
-        self.check_item(keyspace, &mut request.operation, cx)?;
+        let operation = &mut request.operation;
+        let is_limited = !operation.keyspace.is_chunks() && !operation.action.is_probe();
+        if let Action::Write {
+            conditions,
+            mutation,
+        } = &mut operation.action
+        {
+            let limited = is_limited.then_some(keyspace);
+            self.check_write(limited, conditions, Some(mutation), operation.tried, cx)?;
+        }
         let timeout = self.check_header(keyspace, request, cx)?;
         let operation = &request.operation;
         // What the nodes need themselves has no quota. Only valid requests count.
@@ -124,11 +134,14 @@ impl Coordinator {
     /// Checks an operation that another node has admitted and handed over. Returns its timeout.
     pub(super) fn admit_handed(
         &self,
-        operation: &Operation,
+        Request {
+            operation, task, ..
+        }: &Request,
         cx: &mut Context<'_>,
     ) -> Result<Duration, Outcome> {
         check_name(operation, cx.placement)?;
-        if !transactions::frees_keys(operation) {
+        transactions::check_claim(operation, task, cx.placement)?;
+        if !task.step().is_some_and(Step::unblocks) {
             self.check_capacity(operation)?;
         }
         self.observe(operation.seen, cx)?;
@@ -196,21 +209,16 @@ impl Coordinator {
         Ok(Stamp::from_hlc(seen.hlc().max(cx.now.wall.0 << 16), 0))
     }
 
-    /// Checks the number of conditions of a write, and its sizes.
-    pub(super) fn check_item(
+    /// Checks the number of conditions of a write, and its sizes. `limited` is its keyspace, if the
+    /// limits of that apply.
+    pub(super) fn check_write(
         &self,
-        keyspace: &Keyspace,
-        operation: &mut Operation,
+        limited: Option<&Keyspace>,
+        conditions: &[Condition],
+        mutation: Option<&mut Mutation>,
+        is_retry: bool,
         cx: &Context<'_>,
     ) -> Result<(), Outcome> {
-        let is_limited = !operation.keyspace.is_chunks() && !operation.action.is_probe();
-        let Action::Write {
-            conditions,
-            mutation,
-        } = &mut operation.action
-        else {
-            return Ok(());
-        };
         if conditions.len() > Condition::MAX_COUNT {
             let message = format!(
                 "a write has at most {} conditions, not {}",
@@ -221,23 +229,17 @@ impl Coordinator {
         }
         let most = self.config.max_value_bytes as u64;
         check_len(conditions.iter().map(|it| it.byte_len() as u64).sum(), most)?;
-        let limited = Some(keyspace).filter(|_| is_limited);
-        match mutation {
+        match mutation.unwrap_or(&mut Mutation::Delete) {
             Mutation::Put {
                 value, attributes, ..
-            } => check_value(
-                limited,
-                (value.len() as u64, most),
-                attributes,
-                operation.tried,
-            ),
+            } => check_value(limited, (value.len() as u64, most), attributes, is_retry),
             Mutation::PutChunked {
                 manifest,
                 attributes,
                 ..
             } => {
                 let len = (manifest.value_len(), self.max_chunked_bytes(cx));
-                check_value(limited, len, attributes, operation.tried)
+                check_value(limited, len, attributes, is_retry)
             }
             Mutation::Edit {
                 edit: Edit::Append { bytes, max_len },
@@ -362,10 +364,9 @@ pub(crate) fn check_name(operation: &Operation, placement: &Placement) -> Result
     let renamed = extension.and_then(|it| it.renamed.get(&operation.keyspace.owner()));
     let is_download = operation.keyspace.is_chunks() && !operation.action.is_write();
     if renamed.is_some_and(|epoch| (1..epoch.0).contains(&operation.epoch.0)) && !is_download {
-        Err(Outcome::because(Status::UnknownKeyspace, "it was renamed"))
-    } else {
-        transactions::check_claim(operation, placement)
+        return Err(Outcome::because(Status::UnknownKeyspace, "it was renamed"));
     }
+    Ok(())
 }
 
 /// Checks that all members know a level.

@@ -2,15 +2,17 @@
 
 use dunlin_membership::Placement;
 use dunlin_protocol::message::ScanRequest;
+use dunlin_protocol::transaction::Step;
 use dunlin_protocol::{
     Action, Condition, Consistency, KeyspaceId, Level, Mutation, Operation, RequestOptions, Stamp,
-    Terms, Tick, Version,
+    Task, Terms, Tick, Version,
 };
 
 /// An operation as the coordinator runs it.
 pub(crate) struct Request {
     /// Its `level` is only what the wire said. The coordinator uses `options`.
     pub(crate) operation: Operation,
+    pub(crate) task: Task,
     pub(crate) options: RequestOptions,
     /// The watermark `fresh` of this node's replica when the request arrived.
     pub(crate) fresh: Option<Tick>,
@@ -20,8 +22,6 @@ pub(crate) struct Request {
     pub(crate) has_uuid: bool,
     /// The version of a field that a delete removes. Later versions stay (docs/protocol.md 2.14).
     pub(crate) removes: Option<Stamp>,
-    /// Whether it is a read that must be decided, although its record may be decided already.
-    pub(crate) settles: bool,
 }
 
 impl Request {
@@ -31,6 +31,10 @@ impl Request {
         placement: &Placement,
     ) -> Self {
         let removes = take_removed(&mut operation, placement);
+        let task = Task::of(&operation.key, &operation.action);
+        if let Task::Step(_) = task {
+            operation.action = Step::action();
+        }
         let Operation {
             keyspace, level, ..
         } = operation;
@@ -46,7 +50,7 @@ impl Request {
             options,
             operation,
             fresh: None,
-            settles: false,
+            task,
         }
     }
 }

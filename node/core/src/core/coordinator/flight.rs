@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use dunlin_protocol::Task;
+use dunlin_protocol::transaction::Step;
 use dunlin_protocol::{Ballot, Consistency, Level, Operation, Outcome, Receipt, ReplicaSet, Tick};
 use dunlin_protocol::{RegionAnswers, RegionalReceipt, RequestOptions, Stamp, Topology};
 use dunlin_quorum::Scope;
@@ -39,7 +41,7 @@ pub(super) struct Flight {
     /// As in [`Request`](super::Request).
     pub(super) has_uuid: bool,
     pub(super) removes: Option<Stamp>,
-    pub(super) settles: bool,
+    pub(super) task: Task,
     pub(super) requests: Requests,
     pub(super) machine: Machine,
     /// The other reads of its round, as long as it leads one.
@@ -173,8 +175,18 @@ impl Flight {
         self.options.names_regions && self.operation.wants_receipt
     }
 
+    /// Whether the operation must be decided, although its record may be decided already.
+    pub(super) fn settles(&self) -> bool {
+        matches!(self.task, Task::Settle)
+    }
+
+    /// Size of the operation alone.
+    pub(super) fn operation_bytes(&self) -> usize {
+        self.operation.byte_len() + self.task.step().map_or(0, Step::byte_len)
+    }
+
     /// Size of the operation and of the replicas' last answers.
     pub(super) fn byte_len(&self) -> usize {
-        self.operation.byte_len() + self.requests.byte_len()
+        self.operation_bytes() + self.requests.byte_len()
     }
 }

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use dunlin_protocol::{
-    KeyspaceId, Level, Outcome, PartitionId, PreferenceList, ReplicaSet, Status, Tick,
+    KeyspaceId, Level, Outcome, PartitionId, PreferenceList, ReplicaSet, Status, Task, Tick,
 };
 use dunlin_storage::Found;
 
@@ -38,8 +38,8 @@ impl Coordinator {
         cx: &mut Context<'_>,
     ) {
         match self.admit(&mut requester, &mut request, cx) {
-            Ok(timeout) if super::transactions::concerns(&request.operation) => {
-                self.begin_transaction(requester, request.operation, timeout, cx)
+            Ok(timeout) if !matches!(request.task, Task::Key | Task::Command) => {
+                self.begin_transaction(requester, request, timeout, cx)
             }
             Ok(timeout) if matches!(requester, Requester::Client(_)) => {
                 self.launch_within_quota(requester, request, cx.now.tick + timeout, cx)
@@ -66,7 +66,7 @@ impl Coordinator {
         let tried = flight.operation.tried;
         let machine = match superseded_before(&flight, None, cx) {
             Ok(Some(refusal)) => return self.deliver(requester, refusal, cx),
-            Ok(None) if flight.settles || is_shared => None,
+            Ok(None) if flight.settles() || is_shared => None,
             // If this node's disk is slow or hangs, the other replicas may still take the write.
             Err(Cold)
                 if !cx.peers.avoidance.reads_slowly()
@@ -107,7 +107,7 @@ impl Coordinator {
             lacks_id,
             has_uuid,
             removes,
-            settles,
+            task,
         } = request;
         let (keyspace, key) = (operation.keyspace, operation.key.clone());
         let partition = cx.placement.partition_of(keyspace, &key);
@@ -125,7 +125,7 @@ impl Coordinator {
             selection,
             has_uuid,
             removes,
-            settles,
+            task,
             serial: SerialNotes::default(),
             requests,
             machine: Machine::Checking { until: deadline },

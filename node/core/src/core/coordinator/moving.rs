@@ -8,6 +8,7 @@ use super::launch::list_for;
 use super::machine::{Machine, plain_machine};
 use super::requests::Requests;
 use super::selection::Selection;
+use super::transactions::check_claim;
 use super::{Context, Coordinator, Route, reply};
 
 impl Coordinator {
@@ -97,6 +98,7 @@ impl Coordinator {
             _ if Canary::RenameHasNoFence.is_planted() => Ok(()),
             Requester::Client(_) | Requester::Peer(_) => {
                 check_name(&flight.operation, cx.placement)
+                    .and_then(|()| check_claim(&flight.operation, &flight.task, cx.placement))
             }
             Requester::Scan { .. } | Requester::Quota(_) | Requester::Job(..) => Ok(()),
         };

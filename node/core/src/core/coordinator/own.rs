@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use dunlin_protocol::{
-    Action, Key, KeyspaceId, Level, NodeId, OpId, Operation, Outcome, RequestOptions, Stamp, Status,
+    Action, Key, KeyspaceId, Level, NodeId, OpId, Operation, Outcome, RequestOptions, Stamp,
+    Status, Task,
 };
 
 use super::flight::Requester;
@@ -46,7 +47,9 @@ impl Coordinator {
         let (keyspace, key) = (own.keyspace, own.key);
         let options = RequestOptions::at(Level::Serial);
         let mut request = own_request(keyspace, key, options, own.op_id, own.action, timeout, cx);
-        request.settles = own.route == Route::Settle;
+        if own.route == Route::Settle {
+            request.task = Task::Settle;
+        }
         if let Route::Only(_) = own.route {
             request.options = RequestOptions::at(Level::One);
             return self.operate(requester, request, cx);
@@ -117,6 +120,6 @@ pub(super) fn own_request(
         lacks_id: false,
         has_uuid: false,
         removes: None,
-        settles: false,
+        task: Task::Key,
     }
 }

@@ -6,16 +6,16 @@ use std::time::Duration;
 use dunlin_membership::Placement;
 use dunlin_paxos::{Transaction, TransactionEffect as Effect};
 use dunlin_protocol::phrase::HELD;
-use dunlin_protocol::transaction::{self, Item, Step};
+use dunlin_protocol::transaction::{self, Step};
 use dunlin_protocol::{
-    Action, Hold, Key, KeyspaceId, Level, Millis, Mutation, OpId, Operation, Outcome,
-    RequestOptions, Size, Stamp, Status, Tick, Version,
+    Hold, Key, KeyspaceId, Level, Millis, OpId, Operation, Outcome, RequestOptions, Size, Stamp,
+    Status, Task, Tick, Version,
 };
 
 use super::admission::{check_name, keyspace_of};
 use super::drive::SOONEST;
 use super::own::own_request;
-use super::{Context, Coordinator, Owner, RequestId, Requester, Route};
+use super::{Context, Coordinator, Owner, Request, RequestId, Requester, Route};
 
 /// How long a transaction keeps releasing keys after its client's time is over. Waiters and the
 /// replicas of its decision do the rest.
@@ -72,22 +72,6 @@ impl Transactions {
     }
 }
 
-/// Whether a client's operation is a transaction or its outcome query, or imitates a step.
-#[inline]
-pub(super) fn concerns(operation: &Operation) -> bool {
-    !matches!(operation.action, Action::Read { .. })
-        && (transaction::decided_by(operation.key.as_bytes()).is_some()
-            || transaction::from_action::<Step>(&operation.action).is_some())
-}
-
-/// Whether an operation is a step that others may wait for, and so bypasses queue limits.
-pub(super) fn frees_keys(operation: &Operation) -> bool {
-    matches!(
-        transaction::from_action(&operation.action),
-        Some(Step::Decide { .. } | Step::Release(..))
-    )
-}
-
 fn hold_of(keyspace: KeyspaceId, placement: &Placement) -> Option<&Hold> {
     placement
         .extension()?
@@ -102,15 +86,14 @@ fn is_held(keyspace: KeyspaceId, cx: &Context<'_>) -> bool {
 
 /// X10: refuses the claim of a node that has yet to hear of a hold.
 #[inline]
-pub(super) fn check_claim(operation: &Operation, placement: &Placement) -> Result<(), Outcome> {
+pub(super) fn check_claim(
+    operation: &Operation,
+    task: &Task,
+    placement: &Placement,
+) -> Result<(), Outcome> {
     let is_unaware =
         hold_of(operation.keyspace, placement).is_some_and(|it| operation.epoch < it.since);
-    if is_unaware
-        && matches!(
-            transaction::from_action(&operation.action),
-            Some(Step::Claim { .. })
-        )
-    {
+    if is_unaware && matches!(task.step(), Some(Step::Claim { .. })) {
         return Err(late(HELD));
     }
     Ok(())
@@ -124,20 +107,22 @@ fn late(why: &str) -> Outcome {
 }
 
 impl Coordinator {
-    /// Starts an admitted operation that [`concerns`] a transaction.
+    /// Starts an admitted operation that concerns a transaction.
     pub(super) fn begin_transaction(
         &mut self,
         requester: Requester,
-        operation: Operation,
+        Request {
+            operation, task, ..
+        }: Request,
         timeout: Duration,
         cx: &mut Context<'_>,
     ) {
-        match self.admit_transaction(&operation, cx) {
+        match self.admit_transaction(&operation, &task, cx) {
             Ok((machine, refusal)) => {
                 let mut running = Running::new(machine, operation.keyspace, cx.now.tick + timeout);
                 // The refusal must arrive before the client gives up.
                 running.waits_until =
-                    (operation.action != Action::Outcome).then(|| cx.now.tick + timeout / 2);
+                    matches!(task, Task::Transact(..)).then(|| cx.now.tick + timeout / 2);
                 (running.client, running.refusal) = (Some((requester, operation)), refusal);
                 self.drive_transaction(cx.dispatch.allocate(Owner::Transaction), running, cx);
             }
@@ -148,12 +133,13 @@ impl Coordinator {
     fn admit_transaction(
         &mut self,
         operation: &Operation,
+        task: &Task,
         cx: &mut Context<'_>,
     ) -> Result<(Transaction, Option<Outcome>), Outcome> {
         let reserved =
             || Outcome::because(Status::InvalidArgument, "this is reserved for transactions");
-        let id = transaction::decided_by(operation.key.as_bytes());
-        let id = id
+        let id = task
+            .transaction()
             .filter(|it| operation.keyspace != KeyspaceId::SYSTEM && !it.is_successor())
             .ok_or_else(reserved)?;
         if !cx.has_version(Version::TRANSACTIONS) {
@@ -169,29 +155,18 @@ impl Coordinator {
                 "the transaction's id lies ahead of the cluster's time",
             ));
         }
-        if operation.action == Action::Outcome {
+        let Task::Transact(_, request) = task else {
             return Ok((Transaction::query(id, &self.times), None));
-        }
-        let request = transaction::payload(&operation.action).ok_or_else(reserved)?;
-        let mut items: Vec<Item> =
-            transaction::from_action(&operation.action).ok_or_else(reserved)?;
+        };
+        let mut items = transaction::items_in(request).ok_or_else(reserved)?;
         transaction::check(&items, request.len())?;
         let keyspace = keyspace_of(operation.keyspace, cx.placement.topology())?;
-        let (mut single, mut refusal) = (operation.clone(), None);
+        let mut refusal = None;
         for item in &mut items {
-            let mutation = item.mutation.clone().unwrap_or(Mutation::Delete);
-            single.action = Action::Write {
-                conditions: item.conditions.clone(),
-                mutation,
-            };
-            match self.check_item(keyspace, &mut single, cx) {
+            let (conditions, mutation) = (&item.conditions, item.mutation.as_mut());
+            match self.check_write(Some(keyspace), conditions, mutation, operation.tried, cx) {
                 Err(it) if it.is_too_large_now() => refusal = Some(it),
                 checked => checked?,
-            }
-            if let (Some(own), Action::Write { mutation, .. }) =
-                (&mut item.mutation, &single.action)
-            {
-                own.clone_from(mutation);
             }
         }
         // It may have more keys than the quota allows at once, so only the first must fit.
@@ -349,11 +324,9 @@ impl Coordinator {
             Step::Claim { .. } => of.deadline.since(cx.now.tick),
             Step::Decide { .. } | Step::Release(..) => LINGER,
         };
-        let (options, action) = (
-            RequestOptions::at(Level::Serial),
-            transaction::to_action(&step),
-        );
+        let (options, action) = (RequestOptions::at(Level::Serial), Step::action());
         let mut request = own_request(of.keyspace, key, options, op_id, action, timeout, cx);
+        request.task = Task::Step(step.into());
         request.operation.seen = of.client.as_ref().map_or(Stamp::ZERO, |it| it.1.seen);
         self.launch(requester, request, cx.now.tick + timeout, cx);
     }

@@ -2,7 +2,7 @@
 
 use dunlin_protocol::message::{PeerReply, PeerReplyBody, PeerRequest, RepairRequest};
 use dunlin_protocol::register::RegisterRequest;
-use dunlin_protocol::{Epoch, KeyspaceId, Millis, NodeId, Now, Outcome, Status};
+use dunlin_protocol::{Epoch, KeyspaceId, Millis, NodeId, Now, Outcome, Status, Task};
 
 use super::Node;
 use crate::core::coordinator::Request;
@@ -78,7 +78,7 @@ impl Node {
             }
             PeerRequest::Settle(operation) => {
                 let mut request = Request::decode(operation, None, &placement);
-                request.settles = true;
+                request.task = Task::Settle;
                 return self.serve_handed(judging, from, to, request, out);
             }
             PeerRequest::OperateAt(operation, terms) => {

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
+use dunlin_protocol::Task;
 use dunlin_protocol::message::{Batch, ClientReply, ClientRequest, ReplyBody};
-use dunlin_protocol::transaction::decided_by;
 use dunlin_protocol::{Action, Consistency, Key, Right, Terms};
 use dunlin_protocol::{Change, Now, Operation, Outcome, Rights, Status, Version};
 
@@ -332,7 +332,8 @@ impl Node {
         names.any(|former| {
             let is_covered = match operation.action {
                 Action::Outcome => former.may_cover(
-                    decided_by(operation.key.as_bytes())
+                    Task::of(&operation.key, &operation.action)
+                        .transaction()
                         .unwrap_or(operation.op_id)
                         .wall(),
                 ),

@@ -5,7 +5,8 @@
 
 use dunlin_protocol::message::Unit;
 use dunlin_protocol::register::{Change, Register};
-use dunlin_protocol::{Key, KeyspaceId, Millis, Record};
+use dunlin_protocol::transaction::decided_by;
+use dunlin_protocol::{Key, KeyspaceId, Millis, Record, RecordHead};
 use dunlin_storage::{Place, Position, Prepared, Updated, WriteError};
 
 use super::Replica;
@@ -17,7 +18,7 @@ impl Replica {
     pub(super) fn apply<R>(
         &mut self,
         (unit, key): (Unit, &Key),
-        prepared: Prepared,
+        mut prepared: Prepared,
         record: Option<&Record>,
         stored_at: Millis,
         rule: impl FnOnce(&Register<Place>) -> (R, Option<Change>),
@@ -33,6 +34,7 @@ impl Replica {
             self.replaced.note(unit.partition, register, change, latest);
             decided
         };
+        prepared.is_exempt = Some(unblocks);
         let updated =
             (self.store).try_update(key_in(unit, key), prepared, record, stored_at, rule)?;
         let (register, position) = (&updated.entry.register, updated.entry.position);
@@ -84,4 +86,12 @@ impl Replica {
         }
         results
     }
+}
+
+/// Whether a proposal ends a claim, or decides that a transaction has no writes. Keys would stay
+/// blocked without it, so it may use the disk's reserve.
+fn unblocks(key: &[u8], proposal: RecordHead, old: &Register<Place>) -> bool {
+    let held = [old.record.as_ref(), old.pending.as_ref().map(|it| &it.1)];
+    held.into_iter().flatten().any(|it| it.head.is_claimed())
+        || proposal.value_len < 16 && decided_by(key).is_some()
 }

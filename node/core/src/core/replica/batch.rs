@@ -192,7 +192,14 @@ impl Replica {
             let (was_found, staged) = (found.is_some(), None);
             let result = result.unwrap_or_else(|| {
                 let rule = |it: &Register<Place>| decide(it, &requests[index], wall, &times);
-                let (prepared, record) = (Prepared { found, staged }, Some(records[index]));
+                let (prepared, record) = (
+                    Prepared {
+                        found,
+                        staged,
+                        is_exempt: None,
+                    },
+                    Some(records[index]),
+                );
                 let updated = self.apply(keys[index], prepared, record, stored_at, rule)?;
                 replies[at] = updated.reply;
                 Ok(updated.entry.position)

@@ -190,7 +190,11 @@ impl From<Found> for Ready {
     fn from(found: Found) -> Self {
         let (found, staged) = (Some(found), None);
         Self {
-            prepared: Prepared { found, staged },
+            prepared: Prepared {
+                found,
+                staged,
+                is_exempt: None,
+            },
             ..Self::default()
         }
     }

@@ -67,6 +67,7 @@ impl Replica {
         let prepared = Prepared {
             found: Some(holding.owner_entry),
             staged: None,
+            is_exempt: None,
         };
         let store = Change::Store {
             ballot: Ballot::ZERO,

@@ -91,6 +91,7 @@ impl Reading<'_> {
                 prepared: Prepared {
                     found: Some(found),
                     staged: if stages { staged.next() } else { None },
+                    is_exempt: None,
                 },
                 holding,
                 removals: 0,

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use dunlin_paxos::{Attempt, Config, Context, Ending, Proposer};
 use dunlin_protocol::register::{RegisterReply, RegisterRequest};
-use dunlin_protocol::transaction::{Step, to_action};
+use dunlin_protocol::transaction::Step;
 use dunlin_protocol::{
     Action, Answer, Attributes, Condition, Consistency, Content, Level, Millis, Mutation, Now,
     OpId, Quorums, Record, RecordHead, ReplicaSet, Stamp, Tick,
@@ -265,11 +265,14 @@ impl World {
             conditions: Vec::from_iter((it.does == Does::Create).then_some(Condition::Absent)),
             mutation,
         };
-        let read = match it.does {
-            Does::Claim => to_action(&Step::Claim { wants_value: true }),
-            Does::Release(owner) => to_action(&Step::Release(owner, None)),
-            _ => Action::Read { value: true },
+        let step = match it.does {
+            Does::Claim => Some(Step::Claim { wants_value: true }.into()),
+            Does::Release(owner) => Some(Step::Release(owner, None).into()),
+            _ => None,
         };
+        let read = step
+            .as_ref()
+            .map_or(Action::Read { value: true }, |_| Step::action());
         let proposes = matches!(it.does, Does::Settle(_)) && self.keeps(Rule::SettleProposes);
         let need = match it.target.scope {
             _ if proposes => usize::MAX,
@@ -283,6 +286,7 @@ impl World {
             tried,
             need,
             wants_current: false,
+            step,
         };
         let config = Config {
             times: TIMES,

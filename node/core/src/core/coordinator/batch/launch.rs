@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use dunlin_protocol::message::{Batch, BatchAction, BatchResult};
 use dunlin_protocol::register::Register;
-use dunlin_protocol::transaction::decided_by;
 use dunlin_protocol::{
     Key, Keyspace, Level, LoadClass, Outcome, PreferenceList, Size, Stamp, Status, Terms, Tick,
     Ticket, Version,
@@ -192,7 +191,7 @@ impl Coordinator {
             } => value.len(),
             _ => 0,
         };
-        if decided_by(key.as_bytes()).is_some()
+        if Key::is_bookkeeping(key.as_bytes())
             || cells::is_merging(keyspace.id, cx) && cells::check(keyspace, key, len).is_err()
         {
             return false;

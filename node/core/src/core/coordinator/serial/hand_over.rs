@@ -5,7 +5,7 @@ use std::time::Duration;
 use dunlin_paxos::Plain;
 use dunlin_protocol::message::PeerRequest;
 use dunlin_protocol::{Answer, Mark, Operation, Outcome, Status, Tick};
-use dunlin_protocol::{Consistency, Level, NodeId, Terms, Version};
+use dunlin_protocol::{Consistency, Level, NodeId, Terms, Version, transaction};
 use dunlin_quorum::Latency;
 use dunlin_quorum::Scope;
 
@@ -81,6 +81,7 @@ impl Coordinator {
             _ => level,
         };
         let operation = Operation {
+            action: (flight.task.step()).map_or_else(|| action.clone(), transaction::to_action),
             level: Some(level),
             tried,
             // It tells how many round trips that node needs.
@@ -95,7 +96,7 @@ impl Coordinator {
         // Only `each-quorum` asks more of a proposer than the operation's level says.
         let regional =
             (flight.selection.scope == Scope::EachRegion).then_some(Consistency::EachQuorum);
-        let request = if flight.settles {
+        let request = if flight.settles() {
             let epoch = cx.placement.epoch();
             PeerRequest::Settle(Operation { epoch, ..operation })
         } else if has_terms && (flight.options.names_regions || regional.is_some()) {
@@ -119,7 +120,7 @@ impl Coordinator {
         cx: &mut Context<'_>,
     ) {
         let requester = Requester::Peer(to);
-        let timeout = match self.admit_handed(&request.operation, cx) {
+        let timeout = match self.admit_handed(&request, cx) {
             Ok(_) if cx.peers.avoidance.steps_down() => {
                 let why = "the disk of the key's first replica does not keep up";
                 return self.deliver(requester, Outcome::because(Status::NotReady, why), cx);

@@ -56,7 +56,7 @@ impl Coordinator {
         }
         // A proposer's stamps exceed the id. The node that hands an operation over has waited.
         if !matches!(flight.requester, Requester::Peer(_))
-            && !flight.settles
+            && !flight.settles()
             && let Some(until) = due_at(flight.operation.op_id, cx)
             && let Some(flight) = self.flights.get_mut(&number)
         {

@@ -2,6 +2,7 @@
 
 use dunlin_paxos::{Attempt, Config, Effect, Ending, Proposer};
 use dunlin_protocol::register::RegisterRequest;
+use dunlin_protocol::transaction::Step;
 use dunlin_protocol::{Answer, Failure, Level, Version};
 use dunlin_quorum::Scope;
 
@@ -26,10 +27,10 @@ impl Coordinator {
             return;
         };
         let operation = &flight.operation;
-        let bytes = operation.byte_len();
+        let (bytes, step) = (flight.operation_bytes(), flight.task.step());
         let is_full = serial.operations >= self.config.max_queued
             || !fits(serial.operation_bytes, bytes, self.config.max_queued_bytes);
-        if is_full && !crate::core::coordinator::transactions::frees_keys(operation) {
+        if is_full && !step.is_some_and(Step::unblocks) {
             let in_doubt = tried && operation.action.is_write() && !flight.is_clean_retry(cx);
             let outcome = reply::queue_full(in_doubt);
             self.answer(number, outcome, cx);
@@ -39,7 +40,7 @@ impl Coordinator {
         serial.operation_bytes += bytes;
         let replicas = serial.requests.list.replicas;
         let need = match flight.options.consistency.base_level() {
-            _ if flight.settles => usize::MAX,
+            _ if flight.settles() => usize::MAX,
             _ if !operation.action.is_write() => 0,
             _ if flight.selection.scope == Scope::EachRegion => Attempt::EACH_REGION,
             Level::All if replicas > 1 => usize::MAX,
@@ -48,6 +49,7 @@ impl Coordinator {
         };
         let attempt = Attempt {
             action: operation.action.clone(),
+            step: step.cloned().map(Box::new),
             op_id: operation.op_id,
             tried,
             plain: flight.plain_past(cx),
@@ -268,7 +270,7 @@ impl Coordinator {
             return;
         };
         serial.operations -= 1;
-        serial.operation_bytes -= flight.operation.byte_len();
+        serial.operation_bytes -= flight.operation_bytes();
         // Without a clock this node has done nothing. The node that handed the operation over knows
         // whether it was tried, and continues with another one.
         let continues =

@@ -194,6 +194,7 @@ impl Replica {
         let prepared = || Prepared {
             found: Some(found.clone()),
             staged: None,
+            is_exempt: None,
         };
         let updated = self.apply(key, prepared(), record, stored_at, |register| {
             let decision = decide(register, entry);

@@ -10,6 +10,7 @@ use dunlin_protocol::transaction::{self, Item, ItemOutcome};
 use dunlin_protocol::{
     Action, Consistency, Content, Edit, Key, KeyspaceId, Mutation, Operation, Outcome, Status,
 };
+use dunlin_protocol::{OpId, Task};
 
 use super::Control;
 use crate::cli::dev::chaos::rules::{Ending, Request};
@@ -63,13 +64,14 @@ impl Recorder {
     pub(super) fn begin(&self, reply_to: ReplyTo, request: &ClientRequest) {
         let mut is_transaction = false;
         let mut expand = |operation: &Operation, consistency| {
-            is_transaction = transaction::decided_by(operation.key.as_bytes()).is_some();
-            let Some(items) = transaction::from_action::<Vec<Item>>(&operation.action) else {
+            let task = Task::of(&operation.key, &operation.action);
+            is_transaction = task.transaction().is_some();
+            let Task::Transact(id, request) = task else {
                 return vec![self.describe(operation, consistency)];
             };
+            let items = transaction::items_in(&request).into_iter().flatten();
             items
-                .into_iter()
-                .map(|it| self.describe_item(operation, it))
+                .map(|it| self.describe_item(operation, id, it))
                 .collect()
         };
         let operations = match request {
@@ -92,13 +94,13 @@ impl Recorder {
         );
     }
 
-    fn describe_item(&self, whole: &Operation, item: Item) -> Option<Request> {
-        let id = transaction::decided_by(whole.key.as_bytes())?;
+    fn describe_item(&self, whole: &Operation, id: OpId, item: Item) -> Option<Request> {
         let Item {
             key,
             conditions,
             mutation,
             reads,
+            ..
         } = item;
         let action = mutation.map_or(Action::Read { value: reads }, |mutation| Action::Write {
             conditions,
@@ -125,7 +127,8 @@ impl Recorder {
         if id == KeyspaceId::SYSTEM || id.is_chunks() || key.ends_with(Key::PROBE.as_bytes()) {
             return None;
         }
-        let key = transaction::decided_by(key)
+        let key = Task::of(&operation.key, &operation.action)
+            .transaction()
             .map_or_else(|| text(key), |it| format!("transaction {it}"));
         let key = match self.probe.topology()?.keyspace(id)?.name.as_str() {
             "default" => key,
