@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use dunlin_protocol::{Action, Key, KeyspaceId, OpId, Status, Topology};
+use dunlin_protocol::phrase::SUPERSEDED;
+use dunlin_protocol::{Action, Key, KeyspaceId, OpId, Outcome, Stamp, Status, Topology};
 use tokio::time::Instant;
 
 use super::Draft;
@@ -188,7 +189,11 @@ impl Call<'_> {
         if operation.action.is_write() {
             operation.seen = draft.client.history_for_write().floor((keyspace, self.key));
         }
-        let floor = operation.seen;
+        let mut least = Stamp::ZERO;
+        if operation.action.is_write() && draft.seen_version.is_none() {
+            least = (draft.client).least_winner((keyspace, self.key), options.consistency);
+        }
+        let floor = operation.seen.max(least);
         let start = match (first, draft.seen_version) {
             (Some(first), _) => Start::After(first),
             (_, Some(version)) => Start::Removing(version),
@@ -212,6 +217,11 @@ impl Call<'_> {
                 ended.outcome,
             );
             ended.outcome = Box::pin(checking).await;
+        } else if ended.outcome.status == Status::Ok && ended.outcome.version < least {
+            let why = format!(
+                "{SUPERSEDED}: the session has seen a version from a clock that was ahead, and that one wins until its time has come"
+            );
+            ended.outcome = Outcome::because(Status::OutcomeUnknown, why);
         }
         ended
     }

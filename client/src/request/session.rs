@@ -19,6 +19,16 @@ impl Client {
             names.version() >= Version::RECOVERY && !names.topology.is_serial_off(keyspace);
         continues.then(|| self.cluster_time()).flatten()
     }
+
+    /// R5: returns the version below which a successful write at this level may have lost. Without
+    /// continuation, a version that the session no longer waits for still wins.
+    pub(super) fn least_winner(&self, key: (KeyspaceId, &Key), consistency: Consistency) -> Stamp {
+        if consistency == Consistency::Session && self.present_in(key.0).is_none() {
+            self.history().bound(key)
+        } else {
+            Stamp::ZERO
+        }
+    }
 }
 
 impl Draft {

@@ -70,6 +70,14 @@ impl History {
             .max(self.highest_forgotten)
     }
 
+    /// Returns a stamp that is at least the version of a tracked key, even if that was abandoned.
+    pub(crate) fn bound(&self, (keyspace, key): (KeyspaceId, &Key)) -> Stamp {
+        match self.keys.get(&hash(keyspace, key)) {
+            Some((by, Stamp::ZERO)) => Stamp::new(Millis(by.0.saturating_add(1)), 0, 0),
+            known => known.map_or(Stamp::ZERO, |it| floor_of(it.1)),
+        }
+    }
+
     /// Stops ordering writes after these versions. The cluster's time stands in for the forgotten
     /// versions below them. Reads keep their times, and so their guarantee.
     pub(crate) fn abandon(&mut self, is_abandoned: &dyn Fn(Stamp) -> bool, now: Millis) {

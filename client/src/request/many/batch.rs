@@ -294,6 +294,14 @@ impl Draft {
             return None;
         }
         let seen = self.client.core.seen();
+        let may_lose = |key| {
+            self.client
+                .least_winner((keyspace, key), options.consistency)
+                > seen
+        };
+        if action.is_write() && items.iter().any(|it| may_lose(&it.key)) {
+            return None;
+        }
         let (history, mut floor) = (self.client.history_for_write(), Stamp::ZERO);
         for item in items {
             if action.is_write() {
