@@ -37,6 +37,7 @@ fn write(len: usize) -> PeerRequest {
         request: RegisterRequest::Write {
             record: record(len),
         },
+        deletes: false,
     })
 }
 

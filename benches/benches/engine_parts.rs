@@ -139,6 +139,7 @@ fn engine(c: &mut Criterion) {
                 prefix: b"",
                 start: b"",
                 end: b"",
+                hides_internal: false,
             };
             let mut seen = 0u64;
             let ended = bench.engine.scan(range, usize::MAX, &mut |_, _, entry| {

@@ -191,7 +191,7 @@ impl From<KeyError> for Error {
 }
 
 fn text(status: Status, message: &str) -> String {
-    use dunlin_protocol::phrase::{HELD, IS_MERGING};
+    use dunlin_protocol::phrase::{HELD, IS_MERGING, LATE, NO_PLACE};
     // An error in the caller's own arguments is explained by its message alone.
     match (status, message) {
         (_, "") => status.sentence().to_owned(),
@@ -203,7 +203,11 @@ fn text(status: Status, message: &str) -> String {
             | Status::PreconditionFailed,
             message,
         ) => message.to_owned(),
-        (_, message) if message == HELD || message.contains(IS_MERGING) => message.to_owned(),
+        (_, message)
+            if [HELD, LATE, NO_PLACE].contains(&message) || message.contains(IS_MERGING) =>
+        {
+            message.to_owned()
+        }
         (_, message) => format!("{} ({message})", status.sentence()),
     }
 }

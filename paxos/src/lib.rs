@@ -26,5 +26,5 @@ mod transaction;
 pub use attempt::{Attempt, Plain};
 pub use config::{Config, Context};
 pub use effect::{Effect, Ending};
-pub use proposer::Proposer;
+pub use proposer::{Overdue, Proposer};
 pub use transaction::{Transaction, TransactionEffect};

@@ -1,5 +1,6 @@
 //! `Transaction`: claims keys, decides, and releases them (docs/protocol.md 2.13).
 
+use std::borrow::Borrow;
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
@@ -10,12 +11,18 @@ use dunlin_protocol::transaction::{
 };
 use dunlin_protocol::{
     Canary, Condition, Content, Key, Millis, Mutation, OpId, Outcome, Size, Stamp, Status, Times,
+    Version,
 };
 
 use crate::judge::evaluate;
 
 /// X8: when a decision with writes expires, which makes its replicas complete it.
 const COMPLETED_AFTER: Duration = Duration::from_secs(5);
+/// X12: after so many lifetimes of its id, a decision expires that could not be collected.
+const UNCOLLECTED_LIFETIMES: u32 = 5;
+
+/// The cluster's times and version.
+type Rules<'a> = (&'a Times, Version);
 
 /// What a transaction asks its driver to do.
 #[derive(Debug)]
@@ -67,10 +74,13 @@ enum Phase {
 /// dropping one is safe at any time.
 #[derive(Debug)]
 pub struct Transaction {
-    /// The id of the present try.
+    /// The ids of the transaction, and of the present try.
+    first: OpId,
     id: OpId,
-    /// When its decision is no longer needed.
+    /// When its decision expires.
     forget_at: Millis,
+    /// Whether it only deletes, and may use the reserve of full disks.
+    deletes: bool,
     goal: Goal,
     phase: Phase,
     /// The steps of this phase that have not succeeded, and how many of them are in flight.
@@ -90,10 +100,21 @@ pub struct Transaction {
 }
 
 impl Transaction {
-    fn new(id: OpId, times: &Times, goal: Goal, claimed: Vec<Key>) -> Self {
+    fn new(id: OpId, (times, version): Rules<'_>, goal: Goal, claimed: Vec<Key>) -> Self {
+        let is_collected = version >= Version::BOOKKEEPING;
+        let lifetimes = if is_collected {
+            UNCOLLECTED_LIFETIMES
+        } else {
+            1
+        };
+        let deletes = matches!(&goal, Goal::Run(items, _) if is_collected
+            && !items.iter().any(Item::stores)
+            && items.iter().any(|it| it.mutation.is_some()));
         let mut new = Self {
+            first: id,
             id,
-            forget_at: id.wall() + times.op_lifetime + times.max_clock_skew,
+            forget_at: id.wall() + times.op_lifetime * lifetimes + times.max_clock_skew,
+            deletes,
             goal,
             phase: Phase::Done,
             steps: BTreeMap::new(),
@@ -110,31 +131,49 @@ impl Transaction {
         new
     }
 
-    /// Runs checked items, which came as these bytes.
-    pub fn run(id: OpId, times: &Times, items: Vec<Item>, request: &[u8]) -> Self {
+    /// Runs checked items, which came as these bytes. All tries before `latest` must be aborted.
+    pub fn run(
+        (id, latest): (OpId, OpId),
+        rules: Rules<'_>,
+        items: Vec<Item>,
+        request: &[u8],
+    ) -> Self {
         // A default TTL may differ between attempts.
         let hashes = [Mutation::without_default_ttl, Mutation::unmarked].map(|form| {
             let hash = blake3::hash(in_form(request, form).as_deref().unwrap_or(request));
             let first = hash.as_bytes().first_chunk();
             first.copied().map_or(0, u64::from_le_bytes)
         });
-        Self::new(id, times, Goal::Run(items, hashes), Vec::new())
+        Self {
+            first: id,
+            ..Self::new(latest, rules, Goal::Run(items, hashes), Vec::new())
+        }
     }
 
     /// Finds out whether a transaction has committed. If it has not, it never will.
-    pub fn query(id: OpId, times: &Times) -> Self {
-        Self::new(id, times, Goal::Query, Vec::new())
+    pub fn query(id: OpId, rules: Rules<'_>) -> Self {
+        Self::new(id, rules, Goal::Query, Vec::new())
     }
 
     /// Completes or aborts the try that has claimed a key.
-    pub fn recover(id: OpId, times: &Times, key: Key) -> Self {
+    pub fn recover(id: OpId, rules: Rules<'_>, key: Key) -> Self {
         let claimed = Vec::from_iter(Some(key).filter(|it| *it != decision_key(id)));
-        Self::new(id, times, Goal::Recover, claimed)
+        Self::new(id, rules, Goal::Recover, claimed)
     }
 
     /// Returns the next effect.
     pub fn poll(&mut self) -> Option<TransactionEffect> {
         self.effects.pop_front()
+    }
+
+    /// Returns its id and present try, and the keys that this has claimed and not decided on.
+    pub fn claims(&self) -> ((OpId, OpId), &[Key]) {
+        ((self.first, self.id), &self.claimed)
+    }
+
+    /// Whether it waits for claims, and has no other reason to fail. No commit is proposed then.
+    pub fn is_claiming(&self) -> bool {
+        matches!(self.phase, Phase::Claiming) && self.refusal.is_none() && !self.may_commit
     }
 
     /// Whether nothing is left to do.
@@ -181,9 +220,17 @@ impl Transaction {
                 )
             };
             let wants_value = it.reads
+                || it.options.wants_current
+                || it.options.lock_token.is_some()
                 || it.conditions.iter().any(compares)
                 || matches!(it.mutation, Some(Mutation::Edit { .. }));
-            (it.key.clone(), Step::Claim { wants_value })
+            (
+                it.key.clone(),
+                Step::Claim {
+                    wants_value,
+                    deletes: self.deletes,
+                },
+            )
         };
         let steps = items.iter().map(claim).collect();
         (self.bytes, self.growth) = (items.len() * ITEM_BYTES, (0, 0));
@@ -265,8 +312,10 @@ impl Transaction {
     /// Notes why the attempt fails. A step in doubt changes no value, so it leaves none.
     fn refuse(&mut self, mut failure: Outcome) {
         if failure.status.is_indefinite() {
-            (failure.status, failure.counts.need, failure.counts.alive) =
-                (Status::Unavailable, 1, 1);
+            failure = Outcome::late(failure.message);
+        } else if failure.status == Status::DiskFull {
+            failure.message =
+                "a transaction needs space before it frees any: delete keys singly".into();
         }
         self.refusal.get_or_insert(failure);
     }
@@ -279,10 +328,9 @@ impl Transaction {
         let item = &items[usize::from(slot)];
         let (mut outcome, mut update) = evaluate(item, self.id, claim);
         let key_len = item.key.as_bytes().len();
-        let read = outcome.content.as_ref().map_or(0, Content::byte_len);
-        self.bytes += read;
-        // The decision stores it.
-        self.growth.1 += read as i64;
+        let is_optional = outcome.fails();
+        (outcome.content).take_if(|it| is_optional && self.bytes + it.byte_len() > MAX_BYTES / 2);
+        self.bytes += outcome.content.as_ref().map_or(0, Content::byte_len);
         if let Some(Update { content, .. }) = &update {
             self.bytes += key_len + content.byte_len();
             let keys = i64::from(claim.head.tombstone) - i64::from(*content == Content::Tombstone);
@@ -307,6 +355,12 @@ impl Transaction {
             }
             Phase::Claiming => {
                 let commits = self.evaluated.values().all(|it| !it.0.fails());
+                let stays = |it: &Item| it.options.stays_claimed;
+                if commits && matches!(&self.goal, Goal::Run(items, _) if items.iter().any(stays)) {
+                    // X11.
+                    let outcomes = Vec::from_iter(self.evaluated.values().map(|it| &it.0));
+                    return self.reply(results(&outcomes));
+                }
                 let [keys, bytes] =
                     [self.growth.0, self.growth.1].map(|it| it.max(0) as u64 * u64::from(commits));
                 self.effects
@@ -332,7 +386,10 @@ impl Transaction {
         let mut updates = Vec::from_iter(updates);
         if outcomes.iter().any(ItemOutcome::fails) {
             updates.clear();
-            outcomes.iter_mut().for_each(|it| it.content = None);
+            let passed = outcomes
+                .iter_mut()
+                .filter(|it| it.status != Status::PreconditionFailed);
+            passed.for_each(|it| it.content = None);
         }
         self.may_commit = !updates.is_empty();
         let decision = Decision::Evaluated {
@@ -368,6 +425,7 @@ impl Transaction {
             } else {
                 self.forget_at
             },
+            deletes: self.deletes,
         };
         (decision_key(self.id), step)
     }
@@ -417,10 +475,7 @@ impl Transaction {
             {
                 Outcome::of(Status::NotApplied)
             }
-            (Some(Decision::Evaluated { outcomes, .. }), _) => Outcome {
-                content: Some(Content::value(encode(outcomes))),
-                ..Outcome::of(Status::Ok)
-            },
+            (Some(Decision::Evaluated { outcomes, .. }), _) => results(outcomes),
         };
         self.reply(outcome);
         if let Some(decision) = decision.filter(|_| !claim.is_zero()) {
@@ -434,5 +489,14 @@ impl Transaction {
                 vec![(decision_key(self.id), Step::Release(self.id, Some(update)))],
             );
         }
+    }
+}
+
+/// Returns the answer that has the outcomes of all items.
+fn results(outcomes: &[impl Borrow<ItemOutcome>]) -> Outcome {
+    let outcomes = Vec::from_iter(outcomes.iter().map(Borrow::borrow));
+    Outcome {
+        content: Some(Content::value(encode(&outcomes))),
+        ..Outcome::of(Status::Ok)
     }
 }

@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use self::compact::Compact;
 use crate::frame::{Frame, FrameError, write_frame};
+use crate::message::RegisterCall;
 use crate::message::{
     ClientReply, ClientRequest, Hello, Opcode, PeerReply, PeerRequest, RepairRequest, Welcome,
 };
@@ -247,7 +248,10 @@ impl PeerRequest {
     /// The kind of its frame.
     pub fn opcode(&self) -> Opcode {
         match self {
+            Self::Register(call) if call.deletes => Opcode::PeerDeleting,
             Self::Register(_) => Opcode::PeerRegister,
+            Self::Running(_) => Opcode::PeerRunning,
+            Self::Contended(_) => Opcode::PeerContended,
             Self::Scan(_) => Opcode::PeerScan,
             Self::Topology { .. } => Opcode::PeerTopology,
             Self::Ping => Opcode::PeerPing,
@@ -291,6 +295,8 @@ impl PeerRequest {
             Self::Gather(gather) => encode_body(out, gather),
             Self::Outage(asked_at) => encode_body(out, asked_at),
             Self::Settle(operation) => encode_body(out, operation),
+            Self::Running(ids) => encode_body(out, ids),
+            Self::Contended(key) => encode_body(out, key),
             Self::OperateAt(operation, terms) => encode_operation(out, operation, Some(terms)),
         })
     }
@@ -321,6 +327,14 @@ impl PeerRequest {
             Opcode::PeerRelay => decode_body(opcode, &frame.body).map(Self::Relay),
             Opcode::PeerGather => decode_body(opcode, &frame.body).map(Self::Gather),
             Opcode::PeerOutage => decode_body(opcode, &frame.body).map(Self::Outage),
+            Opcode::PeerContended => decode_body(opcode, &frame.body).map(Self::Contended),
+            Opcode::PeerRunning => decode_body(opcode, &frame.body).map(Self::Running),
+            Opcode::PeerDeleting => compact::decode(frame, |call| {
+                Self::Register(RegisterCall {
+                    deletes: true,
+                    ..call
+                })
+            }),
             Opcode::PeerSettle => decode_body(opcode, &frame.body).map(Self::Settle),
             Opcode::PeerOperateAt => compact::decode(frame, |(operation, terms)| {
                 Self::OperateAt(operation, terms)

@@ -157,6 +157,8 @@ marks! {
     PendingSettled,
     /// A tombstone, a stub or a promise was dropped from all replicas.
     KeyCollected,
+    /// The decision of a finished transaction was dropped from all replicas.
+    DecisionCollected,
     /// A replica removed the chunks of an unused upload.
     UploadRemoved,
     /// All deciding replicas accepted a fast proposal.

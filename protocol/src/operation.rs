@@ -205,6 +205,15 @@ pub struct Counts {
 }
 
 impl Outcome {
+    /// Returns a refusal that tells the client to retry, and to allow more time. Every release
+    /// understands it as replicas that are alive, but slow.
+    #[doc(hidden)]
+    pub fn late(why: impl Into<String>) -> Self {
+        let mut late = Self::because(Status::Unavailable, why);
+        (late.counts.need, late.counts.alive) = (1, 1);
+        late
+    }
+
     /// Creates the refusal of a tried write whose value exceeds a limit that may have been lowered
     /// since an earlier attempt. Clients before 0.1.2 would take `VALUE_TOO_LARGE` as final, so the
     /// status travels in `number`.

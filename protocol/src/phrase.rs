@@ -18,6 +18,11 @@ pub const REMOVED: &str = "was removed from the cluster";
 pub const SUPERSEDED: &str = "superseded";
 /// The refusal of a transaction during a held backup. Its status has advice that does not fit.
 pub const HELD: &str = "a backup holds transactions back, for at most 30 seconds";
+/// The refusal of a transaction that has waited too long for a key. The same holds.
+pub const LATE: &str = "the transaction did not get all its keys in time";
+/// The refusal of a transaction that another id may avoid. Nodes send it to clients of other
+/// builds, so it never changes.
+pub const NO_PLACE: &str = "the partition that would store this transaction's outcome is unavailable or full: a new id selects another";
 /// Follows the name of a keyspace in a refusal that has its own advice.
 pub const IS_MERGING: &str = "is a merging keyspace, and";
 

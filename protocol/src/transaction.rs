@@ -23,6 +23,9 @@ pub const MAX_BYTES: usize = 1 << 20;
 /// What each item counts besides its key and values, so that the decision fits into one value.
 pub const ITEM_BYTES: usize = 160;
 
+/// The attribute with the fencing token of a lock that was renewed. Until then, that is its version.
+pub const LOCK_TOKEN: &str = "lock-token";
+
 pub(crate) const MARKER: [Condition; 3] =
     [Condition::Absent, Condition::Present, Condition::Absent];
 /// In the key of a decision, the id follows [`Key::BOOKKEEPING`] in octal digits from this byte up,
@@ -41,6 +44,40 @@ pub struct Item {
     pub mutation: Option<Mutation>,
     /// Whether the result has the value from before the transaction.
     pub reads: bool,
+    /// What needs version 5.
+    #[serde(default, skip_serializing_if = "ItemOptions::are_default")]
+    pub options: ItemOptions,
+}
+
+/// What version 5 adds to an [`Item`].
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct ItemOptions {
+    /// The key must hold a lock with this fencing token.
+    pub lock_token: Option<Stamp>,
+    /// Whether a failed condition returns the value.
+    pub wants_current: bool,
+    /// Whether the key stays claimed for a later request with the same id (X11).
+    pub stays_claimed: bool,
+}
+
+impl ItemOptions {
+    /// Whether none is set.
+    pub fn are_default(&self) -> bool {
+        *self == Self::default()
+    }
+}
+
+impl Item {
+    /// Whether it is a get, and nothing more.
+    pub fn only_reads(&self) -> bool {
+        self.mutation.is_none() && self.conditions.is_empty() && self.options.are_default()
+    }
+
+    /// Whether it stores a value.
+    pub fn stores(&self) -> bool {
+        !matches!(self.mutation, None | Some(Mutation::Delete))
+    }
 }
 
 /// What became of an item.
@@ -101,6 +138,9 @@ pub enum Step {
     Claim {
         /// Whether the answer has the content.
         wants_value: bool,
+        /// Whether the transaction only deletes, and may use a disk's reserve. Needs version 5.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        deletes: bool,
     },
     /// X4: stores a decision, unless the key was ever written.
     Decide {
@@ -110,6 +150,9 @@ pub enum Step {
         value: Bytes,
         /// When it expires.
         expires_at: Millis,
+        /// As in a claim.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        deletes: bool,
     },
     /// X5: ends a claim of this try.
     Release(OpId, Option<Update>),
@@ -128,6 +171,14 @@ impl Step {
             Self::Release(_, Some(update)) => update.content.byte_len(),
             Self::Claim { .. } | Self::Release(_, None) => 0,
         }
+    }
+
+    /// Whether it belongs to a transaction that only deletes.
+    pub fn deletes(&self) -> bool {
+        matches!(
+            self,
+            Self::Claim { deletes: true, .. } | Self::Decide { deletes: true, .. }
+        )
     }
 
     /// Whether others may be waiting for it, so that it bypasses the limits of queues.

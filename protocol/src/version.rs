@@ -94,6 +94,9 @@ impl Version {
     /// The version that added [rounds](crate::message::GatherTask::Partitions) for unsorted scans,
     /// and [settling](crate::message::PeerRequest::Settle) by the proposer of another node.
     pub const FAR_WORK: Self = Self(5);
+    /// The version that added the [options](crate::transaction::ItemOptions) of items, the
+    /// collection of decisions, and transactions that delete on a full disk.
+    pub const BOOKKEEPING: Self = Self(5);
 
     /// Returns the newest version that both sides support, or `None` if there is none. Each pair
     /// has the oldest and the newest version of one side.

@@ -470,6 +470,7 @@ pub(crate) fn scan_of(unit: Unit, after: Option<Key>) -> ReplicaScan {
         limit_bytes: PAGE_BYTES,
         want: Want::HEAD,
         digest_only: false,
+        hides_internal: false,
     }
 }
 

@@ -14,6 +14,7 @@ use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 
 use super::claim::{Claim, Terms};
 use crate::error::Error;
+use crate::request::Check;
 use crate::task::Task;
 use crate::task::boxed;
 use crate::time::ticks::end_of;
@@ -123,6 +124,13 @@ impl Lock {
     /// Store it with the protected data, and refuse writes that carry a lower one.
     pub fn token(&self) -> Stamp {
         self.shared.token
+    }
+
+    /// Returns an item that lets a [transaction](crate::Client::transact) commit only if no
+    /// successor has taken this lock. It needs cluster version 5.
+    pub fn check(&self) -> Check {
+        let Terms { client, key, .. } = &*self.shared.terms;
+        client.check(key.clone()).if_token(self.token())
     }
 
     /// Returns the length of the lease.

@@ -4,6 +4,7 @@ use std::future::IntoFuture;
 use std::time::Duration;
 
 use bytes::Bytes;
+use dunlin_protocol::Stamp;
 use dunlin_protocol::{Consistency, Level, Status, Times};
 
 use super::acquiring::Acquisition;
@@ -11,6 +12,7 @@ use super::claim::{PREFIX, Terms, key_of};
 use super::held::Lock;
 use crate::client::Client;
 use crate::error::Error;
+use crate::request::Check;
 use crate::request::ResponseFuture;
 use crate::time::ticks::end_of;
 use crate::value::IntoBytes;
@@ -28,6 +30,16 @@ impl Client {
     /// operations.
     pub fn lock(&self, name: impl IntoBytes) -> LockRequest {
         LockRequest::new(self, key_named(name))
+    }
+
+    /// Creates an item of a [transaction](Self::transact) that fails unless the lock of this name is
+    /// still held under this [fencing token](Lock::token). It needs cluster version 5.
+    pub fn check_lock(&self, name: impl IntoBytes, token: Stamp) -> Check {
+        match name.into_bytes() {
+            Ok(name) => self.check(key_of(&name)).if_token(token),
+            // The empty key is refused.
+            Err(_) => self.check(""),
+        }
     }
 
     /// Returns whether a key holds a lock. Keys that cannot be one cost no request.

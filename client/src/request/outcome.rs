@@ -3,7 +3,7 @@
 use std::future::IntoFuture;
 use std::time::Duration;
 
-use dunlin_protocol::{Action, KeyspaceId, OpId, Outcome, Stamp, Status};
+use dunlin_protocol::{Action, KeyspaceId, OpId, Outcome, Stamp, Status, Version};
 
 use super::succession::MISPLACED;
 use super::{Answer, Call, Draft, ResponseFuture, Written};
@@ -11,6 +11,8 @@ use crate::client::Client;
 use crate::error::Error;
 use crate::time::ticks::end_of;
 use crate::value::IntoBytes;
+
+const OF_TRANSACTION: &str = "this id belongs to a transaction, which has committed: for its results, use `dunlin outcome --transaction`, `GET /v1/transactions/KEYSPACE` or `transaction_outcome`";
 
 /// Asks whether a write was applied. Await it to get the version that the write made, or `None` if
 /// the write was not applied and never will be.
@@ -20,7 +22,8 @@ use crate::value::IntoBytes;
 ///
 /// # Errors
 /// [`Error::TimedOut`] if there is no answer in time, and [`Error::Indefinite`] with
-/// [`Status::OutcomeUnknown`] if the cluster cannot tell any more.
+/// [`Status::OutcomeUnknown`] if the cluster cannot tell any more. The id of a committed
+/// transaction gets [`Status::InvalidArgument`].
 #[derive(Clone, Debug)]
 #[must_use = "a request is sent when it is awaited"]
 pub struct OutcomeQuery {
@@ -99,7 +102,25 @@ impl IntoFuture for OutcomeQuery {
     type IntoFuture = ResponseFuture<Option<Stamp>>;
 
     fn into_future(self) -> Self::IntoFuture {
-        Box::pin(async move { Ok(self.send().await?.map(|it| it.version)) })
+        Box::pin(async move {
+            let (client, op_id) = (self.draft.client.clone(), self.op_id);
+            let deadline = end_of(self.draft.timeout);
+            let written = self.send().await?;
+            // A key does not remember the transactions that have changed it.
+            let may_transact = client.cluster_version() >= Version::TRANSACTIONS
+                && client.keyspace_id() != Some(KeyspaceId::SYSTEM)
+                && !op_id.is_successor();
+            let left = deadline.saturating_duration_since(tokio::time::Instant::now());
+            if written.is_none()
+                && may_transact
+                && Box::pin(client.query_transaction(op_id, Some(left)))
+                    .await?
+                    .is_some()
+            {
+                return Err(Error::refused(Status::InvalidArgument, OF_TRANSACTION));
+            }
+            Ok(written.map(|it| it.version))
+        })
     }
 }
 

@@ -13,7 +13,7 @@ use crate::core::{Ended, Names};
 /// Attribute of a lock that names the acquisition which wrote the key.
 pub(crate) const HOLDER: &str = Attributes::LOCK_HOLDER;
 /// Attribute with the fencing token. Only renewals have it: the first version is the token itself.
-pub(crate) const TOKEN: &str = "lock-token";
+pub(crate) const TOKEN: &str = dunlin_protocol::transaction::LOCK_TOKEN;
 
 /// Why a write is not acknowledged although a former keyspace has applied it. A node that was
 /// unaware of the rename can store a write that began later.

@@ -84,6 +84,9 @@ struct Failed {
     /// The current version, if a condition failed and the key has a value.
     #[serde(skip_serializing_if = "Option::is_none")]
     version: Option<String>,
+    /// The current value, if a condition failed and the item has `return_current`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    current: Option<Current>,
 }
 
 /// The value that made a condition fail.
@@ -97,6 +100,23 @@ struct Current {
     value_base64: Option<String>,
     /// The version.
     version: String,
+}
+
+impl Current {
+    fn of(error: &Error) -> Option<Self> {
+        let Error::Precondition {
+            found: Some(found), ..
+        } = error
+        else {
+            return None;
+        };
+        let (value, value_base64) = binary::write(&found.value);
+        Some(Self {
+            value,
+            value_base64,
+            version: found.version.to_string(),
+        })
+    }
 }
 
 impl Problem {
@@ -223,6 +243,7 @@ impl Problem {
         let failed = failed.into_iter().map(|it| Failed {
             index: it.index,
             code: it.error.status().code(),
+            current: Current::of(&it.error),
             version: match it.error {
                 Error::Precondition { current, .. } if !current.is_zero() => {
                     Some(current.to_string())
@@ -232,6 +253,7 @@ impl Problem {
         });
         (self.failed, self.settled) = (Some(failed.collect()), Some(true));
         self.headers.remove(ETAG);
+        self.current = None;
         self.at(&format!("items[{first}]"))
     }
 
@@ -298,18 +320,10 @@ impl From<Error> for Problem {
         if status == Status::Unauthenticated {
             headers.insert(WWW_AUTHENTICATE, HeaderValue::from_static("Bearer"));
         }
-        let (mut counts, mut operation_id, mut shown) = (Counts::default(), None, None);
+        let (mut counts, mut operation_id) = (Counts::default(), None);
         match &error {
-            Error::Precondition { current, found } if !current.is_zero() => {
+            Error::Precondition { current, .. } if !current.is_zero() => {
                 headers.insert(ETAG, etag(*current));
-                shown = found.as_ref().map(|found| {
-                    let (value, value_base64) = binary::write(&found.value);
-                    Current {
-                        value,
-                        value_base64,
-                        version: found.version.to_string(),
-                    }
-                });
             }
             Error::Precondition { .. } | Error::Value(_) => {}
             Error::Refused { counts: told, .. } | Error::TimedOut { counts: told, .. } => {
@@ -342,7 +356,7 @@ impl From<Error> for Problem {
             operation_id,
             refused_with: None,
             superseded: error.is_superseded().then_some(true),
-            current: shown,
+            current: Current::of(&error),
             failed: None,
             cursor: None,
             keyspace_changed: error.is_keyspace_changed().then_some(true),

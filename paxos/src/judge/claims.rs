@@ -2,7 +2,7 @@
 //! (docs/protocol.md 2.13).
 
 use dunlin_protocol::register::RecordView;
-use dunlin_protocol::transaction::{Item, ItemOutcome, Step, Update};
+use dunlin_protocol::transaction::{Item, ItemOutcome, LOCK_TOKEN, Step, Update};
 use dunlin_protocol::{Action, Content, Millis, Mutation, OpId, Stamp, Status};
 
 use super::writing::Stop;
@@ -73,6 +73,7 @@ impl Case<'_> {
                     owner,
                     value,
                     expires_at,
+                    ..
                 },
                 _,
             ) if head.version.is_zero() => {
@@ -125,6 +126,11 @@ pub(crate) fn evaluate(
         &item.conditions,
         item.mutation.as_ref().unwrap_or(&Mutation::Delete),
     );
+    let token = item.options.lock_token;
+    let written = written.and_then(|it| match token {
+        Some(token) if token_of(claim) != Some(token) => Err(Stop::Fails),
+        _ => Ok(it),
+    });
     let is_chunked = |it: &Content| it.manifest().is_some();
     outcome.status = match written {
         Ok(it) if is_chunked(&it.content) || outcome.content.as_ref().is_some_and(is_chunked) => {
@@ -151,5 +157,20 @@ pub(crate) fn evaluate(
     if head.tombstone {
         outcome.version = Stamp::ZERO;
     }
+    let shows = item.options.wants_current && outcome.status == Status::PreconditionFailed;
+    let current = claim
+        .content
+        .as_ref()
+        .filter(|it| shows && it.bytes().is_some());
+    outcome.content = current.cloned();
     (outcome, None)
+}
+
+/// Returns the fencing token of the lock that a record holds.
+fn token_of(record: &RecordView) -> Option<Stamp> {
+    let attributes = record.content.as_ref()?.attributes()?;
+    match attributes.0.iter().find(|(name, _)| name == LOCK_TOKEN) {
+        Some((_, token)) => token.parse().ok(),
+        None => Some(record.head.version),
+    }
 }

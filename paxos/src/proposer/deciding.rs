@@ -485,7 +485,10 @@ impl Proposer {
 fn shown_to(step: &TransactionStep, record: &RecordView) -> RecordView {
     let wants_value = matches!(
         step,
-        TransactionStep::Claim { wants_value: true } | TransactionStep::Decide { .. }
+        TransactionStep::Claim {
+            wants_value: true,
+            deletes: false
+        } | TransactionStep::Decide { .. }
     );
     RecordView {
         head: record.head,

@@ -40,6 +40,7 @@ use crate::tally::{Tally, Vote};
 use self::item::Item;
 use self::state::{Commit, Next, State};
 use self::turns::Turns;
+pub use self::waiting::Overdue;
 
 /// Decides the serial operations on one key: reads, writes and outcome queries.
 ///

@@ -16,6 +16,16 @@ const ABANDONED_AFTER: Duration = Duration::from_secs(1);
 const FIRST_RECHECK: Duration = Duration::from_millis(15);
 const LAST_RECHECK: Duration = Duration::from_millis(200);
 
+/// Why a claim should be recovered (X7).
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub enum Overdue {
+    /// It is so old that its coordinator may be gone.
+    Old,
+    /// An older transaction waits for it.
+    Wounded,
+}
+
 /// The operations that have met a claim.
 #[derive(Debug)]
 pub(super) struct Waiters {
@@ -24,8 +34,8 @@ pub(super) struct Waiters {
     /// When the first of them met it.
     since: Tick,
     recheck_at: Tick,
-    /// Whether the driver has yet to be told to recover the claim.
-    is_overdue: bool,
+    /// Why the claim should be recovered, if the driver has yet to be told.
+    overdue: Option<Overdue>,
 }
 
 impl Proposer {
@@ -35,9 +45,9 @@ impl Proposer {
     }
 
     /// Returns a transaction whose claim on the key the driver should recover now.
-    pub fn take_abandoned(&mut self) -> Option<OpId> {
+    pub fn take_abandoned(&mut self) -> Option<(OpId, Overdue)> {
         let waiters = self.waiters.as_mut()?;
-        std::mem::take(&mut waiters.is_overdue).then_some(waiters.claim.op_id)
+        Some((waiters.claim.op_id, waiters.overdue.take()?))
     }
 
     pub(super) fn waiting(&self) -> impl Iterator<Item = &Item> {
@@ -67,7 +77,7 @@ impl Proposer {
                 claim,
                 since,
                 recheck_at,
-                is_overdue: false,
+                overdue: None,
             }
             .into()
         });
@@ -84,8 +94,12 @@ impl Proposer {
         // A younger transaction mostly ends sooner than its abort would.
         let is_older = |it: &Item| it.attempt.step.is_some() && it.attempt.op_id < claim.op_id;
         let age = waited.max(cx.now.wall.since(claim.stamp.wall()));
-        waiters.is_overdue = age >= ABANDONED_AFTER.max(8 * round_trip)
-            || waited >= first && waiters.items.iter().any(is_older);
+        let is_old = age >= ABANDONED_AFTER.max(8 * round_trip);
+        waiters.overdue = if (is_old || waited >= first) && waiters.items.iter().any(is_older) {
+            Some(Overdue::Wounded)
+        } else {
+            is_old.then_some(Overdue::Old)
+        };
     }
 
     /// Lets the waiters follow a release into its round.

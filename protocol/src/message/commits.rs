@@ -36,6 +36,7 @@ impl Commits {
             number,
             deadline,
             request,
+            ..
         } = call;
         if let RegisterRequest::Commit { ballot, stamp, .. } = request {
             self.0.push(Commit {
@@ -68,6 +69,7 @@ impl Commits {
                 stamp: it.stamp,
                 record: None,
             },
+            deletes: false,
         };
         self.0.into_iter().map(call)
     }

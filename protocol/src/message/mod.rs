@@ -90,6 +90,9 @@ pub enum Opcode {
     PeerNotice = 0x26,
     PeerTime = 0x27,
     PeerSettle = 0x28,
+    PeerRunning = 0x29,
+    PeerDeleting = 0x2a,
+    PeerContended = 0x2b,
     PeerBulk = 0x2c,
     ClientOperate = 0x40,
     ClientScan = 0x41,
@@ -132,7 +135,7 @@ pub enum Opcode {
 }
 
 impl Opcode {
-    const ALL: [Self; 61] = [
+    const ALL: [Self; 64] = [
         Self::Hello,
         Self::Welcome,
         Self::Trace,
@@ -194,6 +197,9 @@ impl Opcode {
         Self::PeerNotice,
         Self::PeerTime,
         Self::PeerSettle,
+        Self::PeerRunning,
+        Self::PeerDeleting,
+        Self::PeerContended,
     ];
 
     /// The first version that has this kind of message.
@@ -239,6 +245,7 @@ impl Opcode {
             Self::ClientLearnTopology => Version::LEARN_TOPOLOGY,
             Self::PeerTime => Version::PLAIN_WRITES,
             Self::PeerSettle => Version::FAR_WORK,
+            Self::PeerRunning | Self::PeerDeleting | Self::PeerContended => Version::BOOKKEEPING,
             Self::PeerBulk => Version::BLOCKS,
             Self::PeerCommits => Version::FAST_ROUND,
             Self::ClientBatch | Self::PeerBatch => Version::BATCHES,

@@ -34,6 +34,10 @@ pub struct RegisterCall {
     pub deadline: Millis,
     /// What the replica should do.
     pub request: RegisterRequest,
+    /// Whether it leads to a delete, and may use the reserve of a full disk. The kind of its frame
+    /// says so, from version 5.
+    #[serde(skip)]
+    pub deletes: bool,
 }
 
 /// A chunk for all replicas of a far region (docs/protocol.md 2.9).
@@ -80,6 +84,9 @@ pub struct ReplicaScan {
     pub want: Want,
     /// Whether to send only the [digest](ReplicaPage::into_digest) of the page.
     pub digest_only: bool,
+    /// Whether to leave out the keys that users do not see. Needs version 5.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub hides_internal: bool,
 }
 
 /// One key in the page of a replica.
@@ -257,6 +264,12 @@ pub enum PeerRequest {
     /// Decide a serial read without a shortcut, and so settle its key (docs/protocol.md 1.9). Needs
     /// version 5.
     Settle(Operation),
+    /// The sender is running the transaction with the first id, in the try with the second (X7 of
+    /// docs/protocol.md 2.13). Needs version 5.
+    Running((Stamp, Stamp)),
+    /// Operations wait for a claim on this key, so all regions should use its first replica as the
+    /// proposer. Needs version 5.
+    Contended((KeyspaceId, Key)),
 }
 
 /// A node's reply to another node.

@@ -4,10 +4,11 @@
 use serde::{Deserialize, Serialize};
 
 use crate::record::{Content, Record};
-use crate::time::{Ballot, Millis, Stamp, Times};
+use crate::time::{Ballot, Millis, OpId, Stamp, Times};
 
+use super::reply::RegisterReply;
 use super::request::RegisterRequest;
-use super::rule::Register;
+use super::rule::{Change, Decision, Register};
 
 /// What a replica tells a collector about a key.
 ///
@@ -55,6 +56,45 @@ impl<P: Copy> Register<P> {
         let is_over =
             head.is_free_tombstone() || head.expires_at.is_some() && self.ballot.is_zero();
         is_over && self.pending.is_none() && self.is_aged(at, wall, times)
+    }
+
+    /// Like [`survey`](Self::survey), for the decision of the transaction `id` (X12 of 2.13).
+    pub fn survey_decision(&self, id: OpId, at: Millis, wall: Millis, times: &Times) -> Survey {
+        let (head, ballot) = (self.head(), self.ballot);
+        let limit = at.min(wall).minus(times.expired_everywhere());
+        let stamps = [id, head.stamp, ballot, self.promised];
+        let is_aged = stamps.iter().all(|it| it.wall() < limit) && self.stored_at < limit;
+        let is_finished = !head.is_claimed() && self.pending.is_none();
+        if self.is_absent() {
+            Survey::Absent
+        } else if is_finished && is_aged {
+            let stamp = head.stamp;
+            Survey::Collectable { ballot, stamp }
+        } else {
+            Survey::Kept
+        }
+    }
+
+    /// Like [`decide`](Self::decide), for the decision of the transaction `id`.
+    pub fn decide_decision(
+        &self,
+        id: OpId,
+        request: &RegisterRequest,
+        wall: Millis,
+        times: &Times,
+    ) -> Decision {
+        if let RegisterRequest::Drop {
+            ballot,
+            stamp,
+            started_at,
+        } = *request
+            && self.survey_decision(id, started_at, wall, times)
+                == (Survey::Collectable { ballot, stamp })
+        {
+            let (reply, change) = (RegisterReply::Dropped, Some(Change::Forget));
+            return Decision { reply, change };
+        }
+        self.decide(request, wall, times)
     }
 
     /// Returns the stub that may replace the record, if that is a plain value which expired before

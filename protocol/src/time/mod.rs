@@ -122,6 +122,14 @@ pub struct Times {
     pub redraw_window: Duration,
 }
 
+impl Times {
+    /// The age from which no request that began at a time is still accepted, by any clock.
+    #[doc(hidden)]
+    pub fn expired_everywhere(&self) -> Duration {
+        self.op_lifetime + 2 * self.max_clock_skew
+    }
+}
+
 impl Default for Times {
     #[allow(deprecated)]
     fn default() -> Self {

@@ -218,6 +218,7 @@ fn register_call() -> impl Strategy<Value = RegisterCall> {
                 number,
                 deadline,
                 request,
+                deletes: false,
             },
         )
 }
@@ -264,6 +265,7 @@ fn replica_scan() -> impl Strategy<Value = ReplicaScan> {
                 limit_bytes,
                 want,
                 digest_only: limit % 2 == 0,
+                hides_internal: false,
             },
         )
 }

@@ -410,6 +410,7 @@ fn peer_requests() -> Vec<PeerRequest> {
             number: Epoch(3),
             deadline: Millis(4),
             request,
+            deletes: false,
         })
     };
     let scan = ReplicaScan {
@@ -427,6 +428,7 @@ fn peer_requests() -> Vec<PeerRequest> {
         limit_bytes: 8,
         want: Want::HEAD,
         digest_only: true,
+        hides_internal: false,
     };
     let others = [
         PeerRequest::Scan(scan),

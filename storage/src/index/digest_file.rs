@@ -5,10 +5,14 @@
 //! continues from there. If the file is damaged, or a flush had no space for it on a full disk, the
 //! digests are made from the tables.
 //!
-//! The contents, little-endian: 3 (4), 0xffffffff (4), format version, 5 (4); the number of digests
+//! The contents, little-endian: 3 (4), 0xfffffffe (4), format version, 6 (4); the number of digests
 //! (4); for each its partition (2), keyspace (4), number of keys (8), of records (8), and of those
 //! with a value (8), the length of the keys and values of these (8), its root (16), the number of
-//! unsettled registers (8), and of those with a pending proposal (8).
+//! unsettled registers (8), and of those with a pending proposal (8); the number of values under
+//! internal keys (8), and of those with bookkeeping (8), whose length is left out.
+//!
+//! Version 5 has 0xffffffff as its second word, and lacks the last two numbers. Its binaries take a
+//! later file for version 3.
 //!
 //! Versions 1 to 4 begin with their number, followed by the number of digests. Up to 3 they counted
 //! too little, so every binary ignores them and makes the digests from the tables. The first 3
@@ -18,6 +22,7 @@
 
 use std::io;
 
+use dunlin_protocol::Key;
 use dunlin_protocol::register::Register;
 
 use crate::disk::blob::{self, BlobWriter, load_blob};
@@ -33,13 +38,16 @@ use crate::key::{Prefix, split_key};
 use crate::place::{LIMIT, TABLES_DIR, id_in};
 use crate::table::PassedOver;
 
-const VERSION: u32 = 5;
+const VERSION: u32 = 6;
+/// The last version that counts internal keys like others.
+const ALIKE_VERSION: u32 = 5;
 /// The last version with leaves.
 const LEAVES_VERSION: u32 = 4;
 /// The two words before the version.
-const IGNORED: [u32; 2] = [3, u32::MAX];
+const IGNORED: [u32; 2] = [3, u32::MAX - 1];
+const ALIKE_IGNORED: [u32; 2] = [3, u32::MAX];
 /// The length of one digest in the file.
-const ENCODED_LEN: usize = 70;
+const ENCODED_LEN: usize = 86;
 /// About this many bytes are written at once.
 const PIECE_LEN: usize = 64 << 10;
 
@@ -59,16 +67,19 @@ impl DigestsId {
     }
 }
 
-fn decode(bytes: &[u8]) -> Result<Digests, BadContents> {
+/// Returns the digests, and the version of their format.
+fn decode(bytes: &[u8]) -> Result<(Digests, u32), BadContents> {
     let mut rest = bytes;
     let mut version = word(&mut rest)?;
     let mut count = word(&mut rest)?;
-    let known = if [version, count] == IGNORED {
-        (version, count) = (word(&mut rest)?, word(&mut rest)?);
-        VERSION
-    } else {
-        LEAVES_VERSION
+    let known = match [version, count] {
+        IGNORED => VERSION,
+        ALIKE_IGNORED => ALIKE_VERSION,
+        _ => LEAVES_VERSION,
     };
+    if known > LEAVES_VERSION {
+        (version, count) = (word(&mut rest)?, word(&mut rest)?);
+    }
     if version != known {
         return Err(BadContents::Version(version));
     }
@@ -94,6 +105,9 @@ fn decode(bytes: &[u8]) -> Result<Digests, BadContents> {
             summary.root = Digest::from_bytes(take(&mut rest)?);
             (summary.unsettled, summary.pendings) = (long(&mut rest)?, long(&mut rest)?);
         }
+        if version > ALIKE_VERSION {
+            (summary.internal, summary.bookkeeping) = (long(&mut rest)?, long(&mut rest)?);
+        }
         if summary.keys >= LIMIT {
             return Err(BadContents::Malformed);
         }
@@ -106,14 +120,17 @@ fn decode(bytes: &[u8]) -> Result<Digests, BadContents> {
         digests.insert(prefix, summary);
     }
     if rest.is_empty() {
-        Ok(digests)
+        Ok((digests, version))
     } else {
         Err(BadContents::Malformed)
     }
 }
 
-/// Loads a file. Returns `None` if it has an earlier version. The inner error is its damage.
-fn load(disk: &dyn Disk, id: DigestsId) -> Result<Result<Option<Digests>, Damage>, OpenError> {
+/// The digests of a file and its version, or `None` if that is too early.
+type Loaded = Option<(Digests, u32)>;
+
+/// Loads a file. The inner error is its damage.
+fn load(disk: &dyn Disk, id: DigestsId) -> Result<Result<Loaded, Damage>, OpenError> {
     let name = id.file_name();
     let damaged = |kind, expected| Ok(Err(blob::damage(&name, kind, expected, 0)));
     match load_blob(disk, &name) {
@@ -158,7 +175,12 @@ fn open_all(
 ) -> Result<Digests, OpenError> {
     let loaded = id.map(|id| load(disk, id)).transpose()?;
     match loaded {
-        Some(Ok(Some(digests))) if is_every_table_there => return Ok(digests),
+        Some(Ok(Some((digests, VERSION)))) if is_every_table_there => return Ok(digests),
+        Some(Ok(Some((digests, _)))) if is_every_table_there => {
+            if let Some(digests) = with_internal_apart(&digests, levels) {
+                return Ok(digests);
+            }
+        }
         Some(Err(damage)) => findings.add(damage),
         _ => {}
     }
@@ -174,6 +196,22 @@ fn open_all(
         }
         made => Ok(made?),
     }
+}
+
+/// Completes the digests of an earlier version, by a look at each one's internal keys. Returns
+/// `None` if a table cannot be read.
+fn with_internal_apart(earlier: &Digests, levels: &Levels) -> Option<Digests> {
+    let mut digests = Digests::default();
+    for (prefix, mut summary) in earlier.iter() {
+        let from = [&prefix, Key::INTERNAL].concat();
+        let mut merging = Merging::new(levels.sources(&from, None, Wait::Allowed).ok()?);
+        while let Some(key) = merging.key().filter(|it| it.starts_with(&from)) {
+            summary.set_apart(key, &Indexed::decode(merging.body()).ok()?.register);
+            merging.advance().ok()?;
+        }
+        digests.insert(prefix, summary);
+    }
+    Some(digests)
 }
 
 /// Makes the digests from the tables. With `passes_over` it skips damaged blocks.
@@ -236,7 +274,12 @@ fn encode<E>(captured: &Captured, mut add: impl FnMut(&[u8]) -> Result<(), E>) -
             out.extend_from_slice(&count.to_le_bytes());
         }
         out.extend_from_slice(&summary.root.to_bytes());
-        for count in [summary.unsettled, summary.pendings] {
+        for count in [
+            summary.unsettled,
+            summary.pendings,
+            summary.internal,
+            summary.bookkeeping,
+        ] {
             out.extend_from_slice(&count.to_le_bytes());
         }
         if out.len() >= PIECE_LEN {
@@ -290,16 +333,16 @@ mod tests {
     }
 
     fn decoded(bytes: &[u8]) -> Result<Captured, BadContents> {
-        decode(bytes).map(|digests| captured(&digests))
+        decode(bytes).map(|(digests, _)| captured(&digests))
     }
 
     proptest! {
         #[test]
-        fn encoded_digests_are_decoded(entries in prop::collection::btree_map(any::<Prefix>(), any::<([u64; 6], [u8; 16])>(), 0..5)) {
+        fn encoded_digests_are_decoded(entries in prop::collection::btree_map(any::<Prefix>(), any::<([u64; 8], [u8; 16])>(), 0..5)) {
             let mut digests = Digests::default();
-            for (prefix, ([keys, records, values, bytes, unsettled, pendings], root)) in entries {
+            for (prefix, ([keys, records, values, bytes, unsettled, pendings, internal, bookkeeping], root)) in entries {
                 let (keys, root) = (keys / 4, Digest::from_bytes(root));
-                digests.insert(prefix, Summary { root, keys, records, values, bytes, unsettled, pendings });
+                digests.insert(prefix, Summary { root, keys, records, values, bytes, unsettled, pendings, internal, bookkeeping });
             }
             let bytes = encoded(&captured(&digests));
             prop_assert_eq!(decoded(&bytes), Ok(captured(&digests)));
@@ -326,6 +369,8 @@ mod tests {
             bytes: 7,
             unsettled: 6,
             pendings: 1,
+            internal: 9,
+            bookkeeping: 8,
         };
         let prefix = [1, 2, 0, 0, 0, 5];
         let bytes = encoded(&vec![(prefix, summary)]);
@@ -333,12 +378,18 @@ mod tests {
         let long = |number: u64| number.to_le_bytes();
         let counts = [4, 3, 2, 7].map(long).concat();
         let shared = [&[1, 0, 0, 0, 2, 1, 5, 0, 0, 0], &counts[..]].concat();
+        let first = [3, 0, 0, 0, 254, 255, 255, 255, 6, 0, 0, 0];
+        let alike = [&shared[..], &[3; 16], &long(6), &long(1)].concat();
+        assert_eq!(bytes, [&first[..], &alike, &long(9), &long(8)].concat());
+        (summary.internal, summary.bookkeeping) = (0, 0);
         let first = [3, 0, 0, 0, 255, 255, 255, 255, 5, 0, 0, 0];
-        let parts: [&[u8]; 5] = [&first, &shared, &[3; 16], &long(6), &long(1)];
-        assert_eq!(bytes, parts.concat());
         assert_eq!(
-            decoded(&[&bytes[..8], &[6], &bytes[9..]].concat()),
-            Err(BadContents::Version(6))
+            decoded(&[&first[..], &alike].concat()),
+            Ok(vec![(prefix, summary)])
+        );
+        assert_eq!(
+            decoded(&[&bytes[..8], &[7], &bytes[9..]].concat()),
+            Err(BadContents::Version(7))
         );
         let with_leaves: [&[u8]; 7] = [
             &[4, 0, 0, 0],

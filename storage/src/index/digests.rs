@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use dunlin_protocol::register::Register;
-use dunlin_protocol::{KeyspaceId, PartitionId, Size};
+use dunlin_protocol::{Key, KeyspaceId, PartitionId, Size};
 use hashbrown::HashTable;
 
 use crate::index::digest::{Digest, contribution, is_unsettled, version};
@@ -21,7 +21,10 @@ pub(crate) struct Summary {
     pub(crate) records: u64,
     /// The number of those that hold a value, and no tombstone.
     pub(crate) values: u64,
-    /// The length of their keys and values, as users see them.
+    /// The number of those under internal keys, and of these the ones with bookkeeping.
+    pub(crate) internal: u64,
+    pub(crate) bookkeeping: u64,
+    /// The length of the keys and values, as users see them, without bookkeeping.
     pub(crate) bytes: u64,
     /// The number of unsettled registers.
     pub(crate) unsettled: u64,
@@ -39,6 +42,8 @@ impl Summary {
             keys: count(|it| it.keys),
             records: count(|it| it.records),
             values: count(|it| it.values),
+            internal: count(|it| it.internal),
+            bookkeeping: count(|it| it.bookkeeping),
             bytes: count(|it| it.bytes),
             unsettled: count(|it| it.unsettled),
             pendings: count(|it| it.pendings),
@@ -47,8 +52,19 @@ impl Summary {
 
     pub(crate) fn size(&self) -> Size {
         Size {
-            keys: self.values,
+            keys: self.values.saturating_sub(self.internal),
             bytes: self.bytes,
+        }
+    }
+
+    /// Counts an internal key that a file of an earlier version has counted like any other. `key`
+    /// is encoded.
+    pub(crate) fn set_apart(&mut self, key: &[u8], register: &Register<Place>) {
+        let values = Counts::of(register).values as u64;
+        self.internal += values;
+        if Key::is_bookkeeping(&key[PREFIX_LEN..]) {
+            self.bookkeeping += values;
+            self.bytes = self.bytes.saturating_sub(bytes_of(key, register));
         }
     }
 
@@ -73,6 +89,8 @@ pub(crate) struct DigestChange {
     by: Digest,
     prefix: Prefix,
     counts: Counts,
+    is_internal: bool,
+    is_bookkeeping: bool,
     /// What is added to the length of keys and values.
     bytes: i64,
     /// The second under which the change is noted for undoing, or 0 if it is not.
@@ -129,9 +147,13 @@ impl DigestChange {
         } else {
             before.map(contributed).unwrap_or_default() ^ after.map(contributed).unwrap_or_default()
         };
+        let (prefix, name) = key.split_first_chunk()?;
+        let is_internal = name.starts_with(Key::INTERNAL);
         Some(Self {
             by,
-            prefix: *key.first_chunk()?,
+            is_internal,
+            is_bookkeeping: is_internal && Key::is_bookkeeping(name),
+            prefix: *prefix,
             counts: Counts {
                 keys: has.keys - had.keys,
                 records: has.records - had.records,
@@ -283,7 +305,14 @@ impl Digests {
         add(&mut summary.keys, counts.keys.into());
         add(&mut summary.records, counts.records.into());
         add(&mut summary.values, counts.values.into());
-        add(&mut summary.bytes, change.bytes);
+        if change.is_internal {
+            add(&mut summary.internal, counts.values.into());
+        }
+        if change.is_bookkeeping {
+            add(&mut summary.bookkeeping, counts.values.into());
+        } else {
+            add(&mut summary.bytes, change.bytes);
+        }
         add(&mut summary.unsettled, counts.unsettled.into());
         add(&mut summary.pendings, counts.pendings.into());
         summary.pendings = summary.pendings.min(summary.unsettled);

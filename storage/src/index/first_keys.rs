@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use dunlin_protocol::PartitionId;
+use dunlin_protocol::{Key, PartitionId};
 
 use crate::place::Position;
 
@@ -22,6 +22,8 @@ pub(crate) struct Kept {
 /// The range shrinks whenever a key has to go. So an older entry of that key cannot take its place.
 pub(crate) struct FirstKeys {
     is_reverse: bool,
+    /// Whether internal keys are left out.
+    pub(crate) hides_internal: bool,
     /// The lowest key of the range, and the key before which it ends.
     low: Vec<u8>,
     high: Vec<u8>,
@@ -43,6 +45,7 @@ impl FirstKeys {
     ) -> Self {
         Self {
             is_reverse,
+            hides_internal: false,
             low,
             high,
             limit,
@@ -82,7 +85,7 @@ impl FirstKeys {
 
     /// Keeps the entry of a key that is [wanted](Self::wants), unless a newer one was offered.
     pub(crate) fn offer(&mut self, partition: PartitionId, key: &[u8], body: &[u8], at: Position) {
-        if self.kept.contains_key(key) {
+        if self.hides_internal && key.starts_with(Key::INTERNAL) || self.kept.contains_key(key) {
             return;
         }
         self.space -= weight(key, body);

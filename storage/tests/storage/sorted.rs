@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use dunlin_protocol::register::Change;
-use dunlin_protocol::{KeyspaceId, PartitionId};
-use dunlin_storage::{Engine, KeyRef, MemoryDisk, Options, SortedRange};
+use dunlin_protocol::{Key, KeyspaceId, PartitionId};
+use dunlin_storage::{Engine, KeyRef, MemoryDisk, Options, ScanRange, SortedRange};
 
 use crate::support::{Random, SMALL, change, flush, key, maintain, record, store};
 
@@ -186,4 +186,65 @@ fn a_page_does_not_wait_for_one_block_after_the_other() {
     let upto = engine.scan_sorted(range, 1, &mut |_| true).expect("reads");
     assert_eq!(upto, Some(vec![0, 0]));
     assert!(disk.waits() < u64::from(MANY) / 4, "{}", disk.waits());
+}
+
+#[test]
+fn scans_and_sizes_pass_over_internal_keys() {
+    let (disk, mut options) = (MemoryDisk::new(), SMALL);
+    (options.memtable_bytes, options.table_bytes) = (256 << 10, 1 << 20);
+    let (engine, _) = Engine::open(Arc::new(disk.clone()), options).expect("opens");
+    let visible: [&[u8]; 3] = [b"a", b"\xff\xf8", b"\xff\xff"];
+    let hidden = (0..6_000u16).map(|n| [Key::BOOKKEEPING, &n.to_be_bytes()].concat());
+    let part = [Key::INTERNAL, b"p"].concat();
+    for name in visible
+        .map(Vec::from)
+        .into_iter()
+        .chain([part])
+        .chain(hidden)
+    {
+        store(&engine, key(0, &name), &record(5, [7; 90])).expect("stores");
+        flush(&engine);
+        maintain(&engine);
+    }
+    let (keyspace, partition) = (KeyspaceId::DEFAULT, PartitionId(0));
+    let sorted = |is_reverse, prefix| {
+        let (partitions, mut found) = (&[(partition, keyspace)], Vec::new());
+        let range = SortedRange {
+            partitions,
+            keyspace,
+            is_reverse,
+            after: None,
+            prefix,
+            start: b"",
+            end: b"",
+        };
+        let visit = &mut |it: &dunlin_storage::Visited<'_>| {
+            found.push(it.key.to_vec());
+            true
+        };
+        engine.scan_sorted(range, 10_000, visit).expect("reads");
+        found.sort();
+        found
+    };
+    let (before, mut unsorted) = (disk.reads(), Vec::new());
+    let range = ScanRange {
+        hides_internal: true,
+        ..ScanRange::all(keyspace, partition, partition)
+    };
+    let is_over = engine.scan(range, 4, &mut |_, key, _| {
+        unsorted.push(key.to_vec());
+        true
+    });
+    assert!(is_over.expect("reads"));
+    for found in [unsorted, sorted(false, b""), sorted(true, b"")] {
+        assert_eq!(found, visible);
+    }
+    let few = disk.reads() - before;
+    assert_eq!(sorted(false, Key::INTERNAL).len(), 6_001);
+    assert!(5 * few < disk.reads() - before, "{few} reads");
+    let size = engine.size(keyspace, partition);
+    assert_eq!((size.keys, size.bytes), (3, 5 + 17 + 4 * 90));
+    drop(engine);
+    let (engine, _) = Engine::open(Arc::new(disk), options).expect("opens");
+    assert_eq!(engine.size(keyspace, partition), size);
 }

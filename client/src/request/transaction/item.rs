@@ -1,7 +1,9 @@
 //! The items of a transaction, and their results.
 
-use dunlin_protocol::transaction::{Item, ItemOutcome, MAX_BYTES};
-use dunlin_protocol::{Condition, Mutation, OpId, Outcome, Stamp, Status, WHOLE_LEN};
+use dunlin_protocol::transaction::{Item, ItemOptions, ItemOutcome, MAX_BYTES};
+use dunlin_protocol::{
+    Condition, Content, Mutation, OpId, Outcome, Stamp, Status, Version, WHOLE_LEN,
+};
 
 use crate::attempts::ttl_until;
 use crate::client::Client;
@@ -17,6 +19,7 @@ pub struct TransactionItem {
     conditions: Vec<Condition>,
     mutation: Option<Mutation>,
     pub(super) reads: bool,
+    pub(super) options: ItemOptions,
 }
 
 /// Conditions on a key that a transaction does not change. See [`Client::check`].
@@ -89,6 +92,7 @@ impl From<Write> for TransactionItem {
             conditions: write.conditions,
             mutation: Some(write.mutation),
             reads: false,
+            options: ItemOptions::default(),
         }
     }
 }
@@ -100,6 +104,7 @@ impl From<Get> for TransactionItem {
             conditions: Vec::new(),
             mutation: None,
             reads: get.value,
+            options: ItemOptions::default(),
         }
     }
 }
@@ -121,8 +126,10 @@ impl TransactionItem {
         }
     }
 
-    pub(super) fn only_reads(&self) -> bool {
-        self.mutation.is_none() && self.conditions.is_empty()
+    /// Whether it has a condition of its own.
+    #[doc(hidden)]
+    pub fn has_condition(&self) -> bool {
+        !self.conditions.is_empty()
     }
 
     /// Returns the item as it is sent, in the transaction `id` of this client.
@@ -151,7 +158,12 @@ impl TransactionItem {
             _ => {}
         }
         let key = dunlin_protocol::Key::new(self.draft.key.clone())?;
+        let mut options = self.options;
+        // Earlier versions ignore it, as their clients did.
+        options.wants_current =
+            self.draft.wants_current && client.cluster_version() >= Version::BOOKKEEPING;
         Ok(Item {
+            options,
             key,
             conditions: self.conditions.clone(),
             mutation,
@@ -187,6 +199,19 @@ impl Check {
         let value = self.0.draft.take(value);
         self.condition(Condition::Value(value))
     }
+
+    /// Asks for the current value if a condition fails, as [`Write::return_current`] does. In a
+    /// transaction, both need cluster version 5.
+    pub fn return_current(mut self) -> Self {
+        self.0.draft.wants_current = true;
+        self
+    }
+
+    /// Requires a lock with this fencing token.
+    pub(crate) fn if_token(mut self, token: Stamp) -> Self {
+        self.0.options.lock_token = Some(token);
+        self
+    }
 }
 
 /// Converts the outcomes of all items.
@@ -194,7 +219,7 @@ pub(super) fn results(outcomes: Vec<ItemOutcome>) -> Result<Vec<ItemResult>, Tra
     let error = |it: &ItemOutcome| match it.status {
         Status::PreconditionFailed => Error::Precondition {
             current: it.version,
-            found: None,
+            found: it.content.clone().and_then(|content| found(it, content)),
         },
         Status::ValueTooLarge => Error::refused(
             it.status,
@@ -219,24 +244,20 @@ pub(super) fn results(outcomes: Vec<ItemOutcome>) -> Result<Vec<ItemResult>, Tra
             failed,
         });
     }
-    let result = |ItemOutcome {
-                      status,
-                      version,
-                      expires_at,
-                      content,
-                      number,
-                  }| ItemResult {
-        found: content.and_then(|it| {
-            Found::of(Outcome {
-                version,
-                expires_at,
-                content: Some(it),
-                ..Outcome::of(status)
-            })
-        }),
-        is_missing: status == Status::NotFound,
-        version,
-        number,
+    let result = |mut it: ItemOutcome| ItemResult {
+        found: it.content.take().and_then(|content| found(&it, content)),
+        is_missing: it.status == Status::NotFound,
+        version: it.version,
+        number: it.number,
     };
     Ok(outcomes.into_iter().map(result).collect())
+}
+
+fn found(outcome: &ItemOutcome, content: Content) -> Option<Found> {
+    Found::of(Outcome {
+        version: outcome.version,
+        expires_at: outcome.expires_at,
+        content: Some(content),
+        ..Outcome::of(Status::Ok)
+    })
 }

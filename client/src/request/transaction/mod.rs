@@ -7,6 +7,7 @@ use std::future::IntoFuture;
 use std::pin::Pin;
 use std::time::Duration;
 
+use dunlin_protocol::phrase::NO_PLACE;
 use dunlin_protocol::transaction::{self, Item, ItemOutcome, MAX_BYTES};
 use dunlin_protocol::{
     Action, Content, Level, OpId, Outcome, Right, Status, Times, Version, parse_idempotency_key,
@@ -25,6 +26,8 @@ use crate::value::IntoBytes;
 
 /// X9: how often the keys may change under a read-only transaction before it claims them.
 const OPTIMISTIC_READS: usize = 3;
+/// How many ids are tried to find a partition that can store the outcome.
+const PLACES: usize = 64;
 
 /// A transaction. See [`Client::transact`].
 #[derive(Clone, Debug)]
@@ -74,17 +77,27 @@ impl Client {
     /// # Errors
     /// Fails with `OP_EXPIRED` after two minutes.
     pub async fn transaction_outcome(&self, op_id: OpId) -> Result<Option<Vec<ItemResult>>, Error> {
-        self.require_transactions().await?;
-        let draft = Draft::new(self, transaction::decision_key(op_id).to_bytes());
+        self.require_for_transactions(Version::TRANSACTIONS, "a transaction")
+            .await?;
+        self.query_transaction(op_id, None).await
+    }
+
+    pub(super) async fn query_transaction(
+        &self,
+        op_id: OpId,
+        timeout: Option<Duration>,
+    ) -> Result<Option<Vec<ItemResult>>, Error> {
+        let mut draft = Draft::new(self, transaction::decision_key(op_id).to_bytes());
+        draft.timeout = timeout.unwrap_or(draft.timeout);
         match draft.send(Action::Outcome, op_id).await? {
             answer if answer.outcome.status == Status::NotApplied => Ok(None),
             answer => Ok(Some(results(outcomes_in(answer)?)?)),
         }
     }
 
-    async fn require_transactions(&self) -> Result<(), Error> {
+    async fn require_for_transactions(&self, version: Version, what: &str) -> Result<(), Error> {
         // The usual status would look like a false condition.
-        let allowed = self.require(Version::TRANSACTIONS, "a transaction").await;
+        let allowed = self.require(version, what).await;
         allowed.map_err(|error| match error {
             Error::Refused {
                 status: Status::PreconditionFailed,
@@ -151,7 +164,18 @@ impl Transact {
         self
     }
 
-    /// Sets whether reads may claim their keys, for a remote client that may lack the right.
+    /// Leaves the keys claimed, so that they do not change until a second transaction with the same
+    /// [id](Self::op_id) follows, within a second. Its conditions must check what this one has read.
+    #[doc(hidden)]
+    pub fn stay_claimed(mut self) -> Self {
+        self.items
+            .iter_mut()
+            .for_each(|it| it.options.stays_claimed = true);
+        self
+    }
+
+    /// Sets whether reads may claim their keys before cluster version 5, where that needs the right
+    /// `write`.
     #[doc(hidden)]
     pub fn may_claim(mut self, may_claim: bool) -> Self {
         self.may_claim = may_claim;
@@ -167,7 +191,12 @@ impl Transact {
     async fn run(self) -> Result<Vec<ItemOutcome>, Error> {
         let (client, deadline) = (&self.draft.client, end_of(self.draft.timeout));
         let left = || deadline.saturating_duration_since(Instant::now());
-        client.require_transactions().await?;
+        let (version, what) = if self.items.iter().all(|it| it.options.are_default()) {
+            (Version::TRANSACTIONS, "a transaction")
+        } else {
+            (Version::BOOKKEEPING, "checking a lock in a transaction")
+        };
+        client.require_for_transactions(version, what).await?;
         let mut default_ttl = match &self.draft.write_id {
             Some(id) => id.default_ttl(client)?,
             None => {
@@ -177,7 +206,7 @@ impl Transact {
                     .unwrap_or(0)
             }
         };
-        let mut tries = 1..;
+        let (mut tries, mut places) = (0, 0);
         loop {
             let id = Some(self.op_id)
                 .filter(|it| !it.is_zero())
@@ -193,7 +222,7 @@ impl Transact {
                 transaction::payload(&action).map_or(0, |it| it.len()),
             )
             .map_err(Error::of)?;
-            if self.items.iter().all(TransactionItem::only_reads)
+            if items.iter().all(Item::only_reads)
                 && let Some(read) = self.read(deadline).await?
             {
                 return Ok(read);
@@ -205,11 +234,24 @@ impl Transact {
                 ..self.draft.clone()
             };
             // Over a slow link no id arrives in time. Nodes take an older one if it is fixed.
-            let is_fixed = !self.op_id.is_zero() || tries.next() > Some(3);
-            let answer = draft
+            let is_fixed = !self.op_id.is_zero() || tries >= 3;
+            let mut answer = draft
                 .clone()
                 .send(action.clone(), if is_fixed { id } else { OpId::ZERO })
                 .await?;
+            if answer.outcome.message == NO_PLACE {
+                places += 1;
+                if places < PLACES {
+                    continue;
+                }
+                answer.outcome.status = Status::Unavailable;
+            }
+            tries += 1;
+            if answer.outcome.status.is_indefinite() && items.iter().all(|it| it.mutation.is_none())
+            {
+                // It changes nothing, whatever becomes of it.
+                answer.outcome = Outcome::because(Status::ReadTimeout, answer.outcome.message);
+            }
             if !is_fixed
                 && matches!(
                     answer.outcome.status,
@@ -258,11 +300,12 @@ impl Transact {
     /// changing, and the client may claim them.
     async fn read(&self, deadline: Instant) -> Result<Option<Vec<ItemOutcome>>, Error> {
         let client = self.draft.client.pinned();
-        let may_claim = self.may_claim
-            && client
-                .rights()
-                .check(client.keyspace(), Right::Write)
-                .is_ok();
+        let may_claim = client.cluster_version() >= Version::BOOKKEEPING
+            || self.may_claim
+                && client
+                    .rights()
+                    .check(client.keyspace(), Right::Write)
+                    .is_ok();
         // Reads are charged singly, so two passes may never fit into a small request quota.
         let quota = client
             .topology()

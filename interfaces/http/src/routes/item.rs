@@ -9,7 +9,7 @@ use dunlin_client::{
     TransactionItem, Write, Written,
 };
 use dunlin_protocol::forms::field;
-use dunlin_protocol::{number_in, parse_duration, parse_ttl};
+use dunlin_protocol::{Version, number_in, parse_duration, parse_ttl};
 use serde::{Deserialize, Serialize, Serializer};
 use utoipa::ToSchema;
 
@@ -71,6 +71,8 @@ pub(super) struct Item {
     /// Lets a `delete` in a merging keyspace remove this version and older ones, but no later one.
     /// It needs cluster version 5.
     seen_version: Option<String>,
+    /// The fencing token of a `check_lock`, whose `key` is the name of the lock.
+    token: Option<String>,
     /// Writes only if the key has this version.
     if_version: Option<String>,
     /// Writes only if the key has this value.
@@ -97,7 +99,7 @@ pub(super) struct Item {
     if_before: bool,
     /// If a condition fails, the error includes the stored value as `current`.
     #[serde(default, deserialize_with = "field::boolean")]
-    return_current: bool,
+    pub(super) return_current: bool,
 }
 
 /// What to do with a key.
@@ -111,6 +113,8 @@ pub(super) enum Op {
     Append,
     Expire,
     Check,
+    #[serde(rename = "check_lock")]
+    CheckLock,
 }
 
 impl Op {
@@ -265,13 +269,23 @@ impl Item {
 
     /// Checks an item of a transaction.
     pub(super) fn in_transaction(mut self, client: &Client) -> Result<TransactionItem, Problem> {
-        if self.return_current {
+        if self.return_current && client.cluster_version() < Version::BOOKKEEPING {
             return Err(Problem::invalid(
-                "a transaction has no `return_current`: its error has the current versions",
+                "in a transaction, `return_current` needs cluster version 5",
             ));
         }
+        if self.op == Some(Op::CheckLock) {
+            self.check_fields(Op::CheckLock)?;
+            let missing = || Problem::invalid("a `check_lock` needs the lock's `token`");
+            let token = version("token", self.token.as_deref().ok_or_else(missing)?)?;
+            return Ok(client.check_lock(self.take_key()?, token).into());
+        }
         if self.op.take_if(|it| *it == Op::Check).is_some() {
-            return Ok(TransactionItem::from(self.write(Op::Delete, client)?).without_change());
+            let check = TransactionItem::from(self.write(Op::Delete, client)?).without_change();
+            let why = "a `check` needs a condition, and neither `null` nor `false` is one: for a key that must not exist, use `\"if_absent\": true`";
+            return Some(check)
+                .filter(TransactionItem::has_condition)
+                .ok_or_else(|| Problem::invalid(why));
         }
         if self.op.take_if(|it| *it == Op::Put).is_none() {
             return Ok(match self.check(client)? {
@@ -301,8 +315,10 @@ impl Item {
         if self.op.is_some() {
             return Err(Problem::invalid("the URL names the operation: omit `op`"));
         }
-        if op == Op::Check {
-            return Err(Problem::invalid("only a transaction has the `op` `check`"));
+        if matches!(op, Op::Check | Op::CheckLock) {
+            return Err(Problem::invalid(
+                "only a transaction has the `op` `check` or `check_lock`",
+            ));
         }
         self.check_fields(op)?;
         if self.ttl.is_some() && self.ttl_if_new.is_some() {
@@ -316,7 +332,9 @@ impl Item {
                 Bytes::new()
             }
             Op::Put | Op::Append => json::read("value", self.value, self.value_base64)?,
-            Op::Check | Op::Get | Op::Delete | Op::Incr | Op::Expire => Bytes::new(),
+            Op::Check | Op::CheckLock | Op::Get | Op::Delete | Op::Incr | Op::Expire => {
+                Bytes::new()
+            }
         };
         if (self.if_greater || self.if_less) && number_in(&value).is_none() {
             let message = "only numbers are greater or less: use `if_after` for other values";
@@ -326,7 +344,9 @@ impl Item {
         let ttl = ttl.map_err(|error| Problem::invalid(format!("`ttl` {error}")))?;
         let mut write = match op {
             Op::Put => client.put(key, value),
-            Op::Get | Op::Check => return Err(Problem::invalid("this `op` is not a write")),
+            Op::Get | Op::Check | Op::CheckLock => {
+                return Err(Problem::invalid("this `op` is not a write"));
+            }
             Op::Delete => client.delete(key),
             Op::Incr => {
                 let write = client.increment(key, self.by.unwrap_or(1));
@@ -396,7 +416,8 @@ impl Item {
         let has_value = self.value.is_some() || self.value_base64.is_some();
         let has_old = self.if_value.is_some() || self.if_value_base64.is_some();
         let writes = &[Put, Delete, Incr, Append, Expire][..];
-        let fields: [(&str, bool, &[Op]); 17] = [
+        let fields: [(&str, bool, &[Op]); 18] = [
+            ("token", self.token.is_some(), &[Op::CheckLock]),
             ("value", has_value, &[Put, Append]),
             ("by", self.by.is_some(), &[Incr]),
             ("min", self.min.is_some(), &[Incr]),

@@ -131,7 +131,8 @@ pub(super) async fn transact(
                 "a backup holds transactions back, for at most 30 seconds",
             )
         })?;
-    let memory = items.len() * size_of::<TransactionItem>() + gets.min(1) * MAX_BYTES;
+    let has_values = gets > 0 || items.iter().any(|it| it.return_current);
+    let memory = items.len() * size_of::<TransactionItem>() + usize::from(has_values) * MAX_BYTES;
     let reserved = budget.until(deadline).reserve_more(memory).await?;
     let mut checked = Vec::with_capacity(items.len());
     for (at, item) in items.into_iter().enumerate() {

@@ -132,9 +132,14 @@ fn limits_and_mistakes_change_nothing() {
             "items[0]",
         ),
         (
-            json!([{"op": "incr", "key": "0", "return_current": true}]),
+            json!([{"op": "check", "key": "0", "if_value": null, "if_present": false}]),
             "INVALID_ARGUMENT",
-            "return_current",
+            "needs a condition",
+        ),
+        (
+            json!([{"op": "check_lock", "key": "0", "token": null}]),
+            "INVALID_ARGUMENT",
+            "token",
         ),
     ] {
         let problem = refuse(http, &items, code).to_string();

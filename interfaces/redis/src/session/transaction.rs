@@ -65,7 +65,7 @@ impl RefusedWatch {
 
 /// Where the reply to a queued command comes from.
 enum Source<'a> {
-    Error(Reply),
+    Known(Reply),
     /// The replies to this many steps.
     Steps(Fold, usize),
     Local(Local, &'a [Bytes]),
@@ -78,6 +78,13 @@ type Steps = Vec<(Bytes, Step)>;
 impl Queue {
     pub(super) fn bytes(&self) -> usize {
         self.lease.used()
+    }
+
+    fn flushes_scripts(&self) -> bool {
+        self.requests.iter().any(|(command, words)| {
+            matches!(command.form, Form::Local(Local::Script))
+                && words[1].eq_ignore_ascii_case(b"flush")
+        })
     }
 
     pub(super) fn doom(&mut self) {
@@ -139,6 +146,11 @@ impl Session {
             is_named: true,
             may_write,
         } = command.form
+            && !self
+                .chosen
+                .queue
+                .as_ref()
+                .is_some_and(Queue::flushes_scripts)
             && let Some(source) = self.scripts()?.find(&words[1])
         {
             // The cache may lose the script before `EXEC`.
@@ -218,10 +230,15 @@ impl Session {
         let mut steps = Steps::new();
         let mut sources = Vec::with_capacity(requests.len());
         for (command, words) in requests {
-            sources.push(
-                self.plan(command, words, &mut steps)
-                    .unwrap_or_else(Source::Error),
-            );
+            let source = match command.form {
+                // The scripts that follow depend on it.
+                Form::Local(Local::Script) => self
+                    .local(Local::Script, words, lease)
+                    .await
+                    .map(Source::Known),
+                _ => self.plan(command, words, &mut steps),
+            };
+            sources.push(source.unwrap_or_else(Source::Known));
         }
         let mut keys = steps.iter().map(|it| &it.0).chain(watched.keys());
         let has_several = keys.next().is_some_and(|first| keys.any(|it| it != first));
@@ -237,7 +254,7 @@ impl Session {
         let began = tokio::time::Instant::now();
         for source in sources {
             let reply = match source {
-                Source::Error(error) => Err(error),
+                Source::Known(reply) => Ok(reply),
                 Source::Steps(fold, count) => {
                     Ok(fold.join(of_steps.by_ref().take(count).collect()))
                 }

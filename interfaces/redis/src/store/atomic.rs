@@ -1,11 +1,13 @@
 //! Runs a [`Transaction`] on several keys, with optimistic concurrency control.
 //!
 //! An attempt reads the keys, applies the steps, and commits on condition of the versions. If it
-//! changes nothing, a second read shows whether the first was a consistent snapshot.
+//! changes nothing, a second read shows whether the first was a consistent snapshot. After two
+//! conflicts, it claims the keys as it reads them, so that other writers wait.
 
 use std::time::Duration;
 
-use dunlin_client::{Error, Status, boxed, join_all};
+use dunlin_client::{Error, OpId, Status, boxed, join_all};
+use dunlin_protocol::Version;
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::dependency::Dependency;
@@ -19,6 +21,8 @@ use crate::memory::Lease;
 use crate::resp::Reply;
 
 const MAX_BACKOFF: Duration = Duration::from_millis(250);
+/// The number of conflicts after which an attempt claims its keys first.
+const OPTIMISTIC_ATTEMPTS: usize = 2;
 /// How long a single attempt may take to commit, in addition to its round trips.
 const BRIEF: Duration = Duration::from_millis(500);
 
@@ -30,6 +34,8 @@ enum Reading {
     Separate,
     /// In a transaction, which may claim them, so that writers cannot starve a reader.
     Together,
+    /// In the first half of the transaction with this id, which the commit completes.
+    Claimed(OpId),
 }
 
 struct Attempts<'a> {
@@ -43,7 +49,8 @@ struct Attempts<'a> {
 }
 
 impl Transaction {
-    /// Returns the reply to `EXEC`. Only a user who `may_write` can make other writers wait.
+    /// Returns the reply to `EXEC`. Before cluster version 5, only a user who `may_write` can make
+    /// other writers wait.
     pub(crate) async fn run(
         &self,
         target: &Target,
@@ -63,8 +70,20 @@ impl Transaction {
             let turn = timeout_at(deadline, updates.turn(key, target).lock_owned());
             turns.push(turn.await.map_err(|_| out_of_time())?);
         }
-        let (mut attempts, mut loser) = (Attempts::new(self, target, may_write), None);
+        let has_claims = target.client.cluster_version() >= Version::BOOKKEEPING;
+        let mut attempts = Attempts::new(self, target, may_write || has_claims);
+        let (mut loser, mut conflicts) = (None, 0);
         while Instant::now() < deadline {
+            if conflicts >= OPTIMISTIC_ATTEMPTS
+                && writes
+                && may_write
+                && has_claims
+                && attempts.may_claim
+            {
+                attempts.reading = Reading::Claimed(target.client.draw_op_id());
+                attempts.dependencies.fill(Dependency::Version);
+            }
+            conflicts += 1;
             let (began, mut own) = (Instant::now(), Lease::default());
             match boxed(attempts.next(&mut own)).await {
                 Ok(Some(reply)) => {
@@ -134,7 +153,7 @@ impl<'a> Attempts<'a> {
         let reading = std::mem::replace(&mut self.reading, Reading::Separate);
         let read = match self.read(reading).await {
             Err(error)
-                if reading == Reading::Together && error.status() == Status::ValueTooLarge =>
+                if reading != Reading::Separate && error.status() == Status::ValueTooLarge =>
             {
                 self.may_claim = false;
                 return Ok(None);
@@ -153,11 +172,14 @@ impl<'a> Attempts<'a> {
             .transaction
             .apply(&mut snapshots, target, lease)
             .await?;
+        if let Reading::Claimed(id) = reading {
+            return self.commit(snapshots, reply, id).await;
+        }
         if snapshots
             .iter()
             .any(|it| it.state.change != Change::Nothing)
         {
-            return self.commit(snapshots, reply).await;
+            return self.commit(snapshots, reply, OpId::ZERO).await;
         }
         if reading == Reading::Separate && reply != Reply::NullArray {
             let again = Vec::from_iter(seen.iter().map(|it| boxed(Revision::read(it.0, target))));
@@ -177,12 +199,13 @@ impl<'a> Attempts<'a> {
         &mut self,
         snapshots: Vec<Snapshot>,
         mut reply: Reply,
+        id: OpId,
     ) -> Result<Option<Reply>, Error> {
         let (Transaction { keys, steps, .. }, target) = (self.transaction, &self.target);
         let items = keys.iter().zip(snapshots).zip(&self.dependencies);
         let items =
             Vec::from_iter(items.map(|((key, snapshot), it)| it.item(key, snapshot, target)));
-        let mut request = target.client.transact(items).settle();
+        let mut request = target.client.transact(items).op_id(id).settle();
         if let Some(timeout) = self.timeout {
             request = request.timeout(timeout);
         }
@@ -216,10 +239,14 @@ impl<'a> Attempts<'a> {
     /// Returns a snapshot of each key, and the revisions of those that were read.
     async fn read(&self, reading: Reading) -> Result<Vec<(Snapshot, Option<Revision>)>, Error> {
         let (keys, target) = (&self.transaction.keys, &self.target);
-        if reading == Reading::Together {
+        if let Reading::Together | Reading::Claimed(_) = reading {
             let gets = Vec::from_iter(keys.iter().map(|it| target.client.get(it.clone())));
             let mut all = Vec::new();
-            for result in target.client.transact(gets).settle().await? {
+            let mut request = target.client.transact(gets);
+            if let Reading::Claimed(id) = reading {
+                request = request.op_id(id).stay_claimed();
+            }
+            for result in request.await? {
                 let snapshot = Snapshot::of(result.found, target)?;
                 let revision = snapshot.revision(result.version, target);
                 all.push((snapshot, Some(revision)));

@@ -148,6 +148,7 @@ fn bare_writes_do_not_starve_a_transaction() {
             (1, "INCR n\nEXPIRE n 99"),
             (1, "EXPIRE n 99"),
             (0, "GETSET n 0"),
+            (1, "GETSET n 0"),
         ] {
             let write = |_| {
                 let mut redis = services[node].connect(&client);

@@ -50,6 +50,14 @@ const SCRIPTS: &str = r##"
     EVALSHA E0E1F9FABFC9D4800C877A703B823AC0578FF8DB 0 => :1
     SCRIPT FLUSH => +OK
     EVALSHA e0e1f9fabfc9d4800c877a703b823ac0578ff8db 0 => -NOSCRIPT..
+    MULTI => +OK
+    SCRIPT LOAD "return 1" => +QUEUED
+    EVALSHA e0e1f9fabfc9d4800c877a703b823ac0578ff8db 1 k => +QUEUED
+    EXEC => [e0e1f9fabfc9d4800c877a703b823ac0578ff8db :1]
+    MULTI => +OK
+    SCRIPT FLUSH => +QUEUED
+    EVALSHA e0e1f9fabfc9d4800c877a703b823ac0578ff8db 0 => +QUEUED
+    EXEC => [+OK -NOSCRIPT..
     SCRIPT LOAD "\x1bLua" => -ERR Error compiling..
 "##;
 

@@ -32,8 +32,6 @@ pub(crate) enum Owner {
     Scan,
     /// A batch of the coordinator.
     Batch,
-    /// A count for a quota, which only asks this node.
-    Quota,
     /// A transaction of the coordinator.
     Transaction,
     Job(JobKind),
@@ -69,7 +67,6 @@ impl Owner {
         Self::Job(JobKind::Relay),
         Self::Batch,
         Self::Job(JobKind::Load),
-        Self::Quota,
         Self::Transaction,
     ];
 

@@ -10,12 +10,14 @@ use dunlin_client::{Client, Consistency};
 use dunlin_http::BatchItem;
 use dunlin_protocol::Status;
 use dunlin_protocol::forms::Lines;
+use serde_json::{Map, Value};
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 
 use crate::cli::context::with_client;
 use crate::cli::failure::Failure;
 use crate::cli::syntax::command::{Common, level};
+use crate::cli::terminal::output::say;
 use crate::cli::terminal::output::{Output, counted};
 
 /// Maximum number of items in flight at the same time.
@@ -122,6 +124,7 @@ async fn run_items(
     let (mut count, mut failed, mut first) = (0, 0, None);
     // Why no more lines are read, once that is so.
     let mut end = None;
+    let mut warned = Vec::new();
     loop {
         tokio::select! {
             biased;
@@ -143,6 +146,7 @@ async fn run_items(
                     Some(Ok(line)) if line.trim_ascii().is_empty() => {}
                     Some(Ok(line)) => match BatchItem::parse(client, &line) {
                         Ok(item) => {
+                            warn_of_nulls(name, number, &line, &mut warned);
                             let client = client.clone();
                             let task = async move { item.carry_out_at(&client, level).await };
                             in_flight.push_back(tokio::spawn(boxed(task)));
@@ -162,6 +166,26 @@ async fn run_items(
             Err(Failure::new(status, message))
         }
         None => Ok(()),
+    }
+}
+
+/// Warns once of each guard or amount that is `null`, and so counts as absent.
+pub(super) fn warn_of_nulls(file: &str, number: u64, line: &[u8], warned: &mut Vec<String>) {
+    if !line.windows(4).any(|it| it == b"null") {
+        return;
+    }
+    let fields: Map<String, Value> = serde_json::from_slice(line).unwrap_or_default();
+    let matters = |name: &str| {
+        let starts = ["if_", "by", "min", "max", "ttl", "expires_", "seen_"];
+        starts.iter().any(|it| name.starts_with(it))
+    };
+    for (name, value) in fields {
+        if value.is_null() && matters(&name) && !warned.contains(&name) {
+            say(&format!(
+                "warning: {file}, line {number}: `{name}` is null, and is ignored"
+            ));
+            warned.push(name);
+        }
     }
 }
 

@@ -2,24 +2,25 @@
 
 use std::path::PathBuf;
 
-use dunlin_client::TransactError;
+use dunlin_client::{Error, TransactError};
 use dunlin_http::{parse_transaction_item, transaction_result};
 use dunlin_protocol::OpId;
 use dunlin_protocol::transaction::MAX_KEYS;
 use serde_json::{Value, json};
 
-use super::batch::{no_item, open, read_lines};
+use super::batch::{no_item, open, read_lines, warn_of_nulls};
 use super::key::outcome_failure;
 use super::terms::op_id;
 use crate::cli::context::with_client;
 use crate::cli::failure::Failure;
 use crate::cli::syntax::command::Common;
-use crate::cli::terminal::output::Output;
+use crate::cli::terminal::output::{Output, json_bytes};
 
 /// Check, read and write up to 100 keys atomically
 ///
 /// Reads one JSON object per line, and prints the results in the same order. The items are those
-/// of `dunlin batch`, and `check`, which has only conditions. Each key appears once.
+/// of `dunlin batch`, `check`, which has only conditions, and `check_lock`, which has a lock's name
+/// as its `key`, and the `token` under which it must still be held. Each key appears once.
 ///
 /// If any item fails, nothing changes, and the error names the failed lines.
 #[derive(clap::Args, Debug)]
@@ -45,7 +46,7 @@ pub(crate) async fn run(
     let (input, name) = open(common, task.file).await?;
     with_client(common, async |client| {
         let (mut lines, mut number) = (read_lines(input), 0);
-        let (mut items, mut numbers) = (Vec::new(), Vec::new());
+        let (mut items, mut numbers, mut warned) = (Vec::new(), Vec::new(), Vec::new());
         while let Some(line) = lines.recv().await {
             number += 1;
             let line = line.map_err(|error| Failure::unreadable(number, &name, &error))?;
@@ -61,6 +62,7 @@ pub(crate) async fn run(
             let item = parse_transaction_item(client, &line);
             items.push(item.map_err(|why| no_item(&name, number, &line, &why))?);
             numbers.push(number);
+            warn_of_nulls(&name, number, &line, &mut warned);
         }
         let results = client.transact(items).op_id(id.unwrap_or(OpId::ZERO)).await;
         for result in results.map_err(|error| failure(error, &name, &numbers))? {
@@ -83,11 +85,20 @@ fn failure(error: TransactError, name: &str, lines: &[u64]) -> Failure {
     for it in error.failed {
         let line = lines[it.index];
         message += &format!("\n{name}, line {line}: {}", it.error);
+        let mut failure = Failure::from(it.error.clone());
+        if let Error::Precondition {
+            found: Some(found), ..
+        } = &it.error
+        {
+            let (name, value) = json_bytes("value", &found.value);
+            message += &format!(", with the {name} {value}");
+            failure = failure.fact(
+                "current",
+                json!({name: value, "version": found.version.to_string()}),
+            );
+        }
         failed.push(json!(
-            Failure::from(it.error)
-                .fact("index", it.index)
-                .fact("line", line)
-                .to_json()
+            failure.fact("index", it.index).fact("line", line).to_json()
         ));
     }
     Failure::new(error.error.status(), message).fact("failed", failed)

@@ -17,9 +17,10 @@ use crate::{
     RecordHead, RegionAnswers, RegionalReceipt, Stamp, Status, Terms,
 };
 
-/// Brackets after a name give the maximum length of a list of that type.
+/// Brackets after a name give the maximum length of a list of that type. A field after a semicolon
+/// is not encoded.
 macro_rules! structs {
-    ($($name:ident $([$max:expr])? { $($field:tt),* })*) => {$(
+    ($($name:ident $([$max:expr])? { $($field:tt),* $(; $other:ident)? })*) => {$(
         impl Compact for $name {
             $(const MAX_COUNT: usize = $max;)?
 
@@ -30,7 +31,7 @@ macro_rules! structs {
 
             #[inline]
             fn take(from: &mut Reader<'_>) -> Self {
-                Self { $($field: Compact::take(from)),* }
+                Self { $($field: Compact::take(from),)* $($other: Default::default())? }
             }
         }
     )*};
@@ -86,7 +87,7 @@ structs! {
     RecordView { head, lineage, content }
     PendingView { ballot, record }
     View { record, ballot, promised, pending }
-    RegisterCall { keyspace, partition, key, number, deadline, request }
+    RegisterCall { keyspace, partition, key, number, deadline, request; deletes }
     PeerReply { now, epoch, body }
     Operation {
         keyspace, key, level, op_id, tried, timeout_millis, seen, epoch, action, is_foreign,

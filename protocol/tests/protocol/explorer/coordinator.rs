@@ -103,7 +103,10 @@ impl Attempt {
     fn step(&self) -> Option<Claiming> {
         let (Task::Release { new, .. }, Some((owner, answer))) = (self.task, self.claim) else {
             let is_step = matches!(self.task, Task::Claim | Task::Release { .. });
-            return is_step.then_some(Claiming::Claim { wants_value: true });
+            return is_step.then_some(Claiming::Claim {
+                wants_value: true,
+                deletes: false,
+            });
         };
         let update = match answer {
             Some(Answer::Claimed(_, claim)) => Some(Update {

@@ -13,6 +13,7 @@ mod bend;
 mod clock;
 mod collector;
 mod coordinator;
+mod decisions;
 mod fast_histories;
 mod linearizability;
 mod partition;

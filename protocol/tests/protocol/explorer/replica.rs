@@ -4,7 +4,7 @@ use dunlin_protocol::register::{
     Change, Decision, Held, PendingView, RecordView, Register, RegisterReply, RegisterRequest,
     View, Want,
 };
-use dunlin_protocol::{Ballot, Millis, Record, Times};
+use dunlin_protocol::{Ballot, Millis, OpId, Record, Times};
 use std::convert::Infallible;
 
 use super::Break;
@@ -17,6 +17,8 @@ pub(crate) struct Replica {
     /// How far the clock is ahead of true time, in milliseconds.
     clock_offset: i64,
     broken: Break,
+    /// The transaction whose decision the key holds.
+    pub(crate) decides: Option<OpId>,
 }
 
 impl Replica {
@@ -26,6 +28,7 @@ impl Replica {
             records: Vec::new(),
             clock_offset,
             broken,
+            decides: None,
         }
     }
 
@@ -104,7 +107,10 @@ impl Replica {
             }
             _ => {}
         }
-        seen.decide(request, wall, times)
+        match self.decides {
+            Some(id) => seen.decide_decision(id, request, wall, times),
+            None => seen.decide(request, wall, times),
+        }
     }
 
     pub(crate) fn purge(&mut self, now: Millis, times: &Times) -> bool {

@@ -316,6 +316,7 @@ fn relays_are_what_they_were() {
         request: register::RegisterRequest::Write {
             record: record(value()),
         },
+        deletes: false,
     };
     let others = vec![(NodeId(5), 6)];
     let all = [PeerRequest::Relay(Relay { call, others })];

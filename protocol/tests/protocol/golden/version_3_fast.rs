@@ -21,6 +21,7 @@ fn messages_are_what_they_were() {
         number: Epoch(9),
         deadline: Millis(10),
         request,
+        deletes: false,
     };
     let record = Record::plain(stamp, Content::value("v"), Millis::NONE);
     let fast = call(RegisterRequest::Fast {

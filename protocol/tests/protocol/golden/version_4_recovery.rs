@@ -147,6 +147,7 @@ fn transactions_are_what_they_were() {
         conditions: vec![Condition::Present],
         mutation: Some(Mutation::Delete),
         reads: true,
+        options: ItemOptions::default(),
     };
     let update = Update {
         claim: id,
@@ -161,11 +162,15 @@ fn transactions_are_what_they_were() {
         number: Some(5),
     };
     let steps = [
-        Step::Claim { wants_value: true },
+        Step::Claim {
+            wants_value: true,
+            deletes: false,
+        },
         Step::Decide {
             owner: Some(id),
             value: "d".into(),
             expires_at,
+            deletes: false,
         },
         Step::Release(id, Some(update.clone())),
     ];

@@ -1,10 +1,13 @@
 //! The bytes of the messages that wire version 5 adds.
 
+use dunlin_protocol::message::RegisterCall;
 use dunlin_protocol::message::{
     BatchReply, BatchResult, ClientReply, Gather, GatherTask, PeerReply, PeerReplyBody,
     PeerRequest, ReplyBody,
 };
-use dunlin_protocol::{Epoch, KeyspaceId, Millis};
+use dunlin_protocol::register::{RegisterRequest, Want};
+use dunlin_protocol::transaction::{Item, ItemOptions, Step, to_action};
+use dunlin_protocol::{Epoch, Key, KeyspaceId, Millis, Operation, PartitionId, Stamp};
 
 use super::check;
 
@@ -47,6 +50,47 @@ fn messages_are_what_they_were() {
     let requests = [PeerRequest::Settle(operation), PeerRequest::Gather(gather)];
     check(
         (GOLDEN, "FarWork"),
+        &requests,
+        PeerRequest::write,
+        PeerRequest::read,
+    );
+    let mut options = ItemOptions::default();
+    (options.lock_token, options.wants_current) = (Some(Stamp::from_bits(3)), true);
+    let item = Item {
+        key: Key::new("k").expect("short"),
+        conditions: Vec::new(),
+        mutation: None,
+        reads: false,
+        options,
+    };
+    let claim = Step::Claim {
+        wants_value: false,
+        deletes: true,
+    };
+    let with = |action| {
+        PeerRequest::Operate(Operation {
+            action,
+            ..super::operations().remove(0)
+        })
+    };
+    let call = RegisterCall {
+        keyspace: KeyspaceId(6),
+        partition: PartitionId(2),
+        key: item.key.clone(),
+        number: epoch,
+        deadline: now,
+        request: RegisterRequest::Read { want: Want::HEAD },
+        deletes: true,
+    };
+    let requests = [
+        with(to_action(&[item])),
+        with(to_action(&claim)),
+        PeerRequest::Contended((call.keyspace, call.key.clone())),
+        PeerRequest::Register(call),
+        PeerRequest::Running((Stamp::from_bits(5), Stamp::from_bits(6))),
+    ];
+    check(
+        (GOLDEN, "Transactions"),
         &requests,
         PeerRequest::write,
         PeerRequest::read,

@@ -21,8 +21,12 @@ pub struct Occupancy {
     pub latest_second: u64,
     /// The number of tombstones and stubs.
     pub tombstones: u64,
-    /// The number and length of the values.
+    /// The number of values under users' keys, and the length of all but bookkeeping.
     pub size: Size,
+    /// The number of values under internal keys, without bookkeeping.
+    pub internal: u64,
+    /// The number of values with bookkeeping.
+    pub bookkeeping: u64,
 }
 
 impl Engine {
@@ -53,6 +57,8 @@ impl Engine {
                     latest_second,
                     tombstones: summary.records.saturating_sub(summary.values),
                     size: summary.size(),
+                    internal: summary.internal.saturating_sub(summary.bookkeeping),
+                    bookkeeping: summary.bookkeeping,
                 });
             });
         });

@@ -1,6 +1,6 @@
 //! `ScanRange`: which keys a scan visits.
 
-use dunlin_protocol::{KeyspaceId, PartitionId};
+use dunlin_protocol::{Key, KeyspaceId, PartitionId};
 
 /// The keys that a scan visits, in the order of partition and key.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -19,6 +19,15 @@ pub struct ScanRange<'a> {
     pub start: &'a [u8],
     /// Only keys below this. No bound if it is empty.
     pub end: &'a [u8],
+    /// Whether to pass over the keys that [the prefix hides](Key::is_hidden), without reading them.
+    pub hides_internal: bool,
+}
+
+/// Returns the lowest key above all internal ones.
+pub(super) fn past_internal() -> Vec<u8> {
+    let mut key = Key::INTERNAL.to_vec();
+    *key.last_mut().expect("it is not empty") += 1;
+    key
 }
 
 impl ScanRange<'_> {
@@ -32,6 +41,7 @@ impl ScanRange<'_> {
             prefix: b"",
             start: b"",
             end: b"",
+            hides_internal: false,
         }
     }
 

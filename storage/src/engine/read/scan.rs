@@ -3,11 +3,11 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use dunlin_protocol::PartitionId;
+use dunlin_protocol::{Key, PartitionId};
 
 use crate::disk::Wait;
 use crate::engine::Engine;
-use crate::engine::read::range::ScanRange;
+use crate::engine::read::range::{ScanRange, past_internal};
 use crate::engine::read::visited::Visited;
 use crate::entry::Entry;
 use crate::error::{Affected, Damage, DamageKind, ReadError};
@@ -165,6 +165,10 @@ impl Engine {
             )? {
                 Reached::Stop => return Ok(false),
                 Reached::EndOfRange => return Ok(true),
+                Reached::Hidden => {
+                    (from, inclusive) = (full(&past_internal()).into(), true);
+                    continue;
+                }
                 Reached::Upto => {}
             }
             match upto {
@@ -279,6 +283,9 @@ impl Engine {
             };
             if !full.starts_with(prefix) || !range.contains(key.key) {
                 return Ok(Reached::EndOfRange);
+            }
+            if range.hides_internal && Key::is_hidden(key.key, range.prefix) {
+                return Ok(Reached::Hidden);
             }
             let indexed = match Indexed::decode(body) {
                 Ok(indexed) => indexed,
@@ -397,6 +404,8 @@ enum Reached {
     /// The step's last key was reached.
     Upto,
     EndOfRange,
+    /// The first of the keys that the scan passes over.
+    Hidden,
     /// The caller wants no more keys.
     Stop,
 }

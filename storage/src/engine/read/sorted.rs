@@ -11,6 +11,7 @@ use dunlin_protocol::{Key, KeyspaceId, PartitionId};
 
 use crate::disk::Wait;
 use crate::engine::Engine;
+use crate::engine::read::range::past_internal;
 use crate::engine::read::visited::Visited;
 use crate::entry::Entry;
 use crate::error::{Malformed, ReadError};
@@ -72,7 +73,8 @@ impl Engine {
     /// returns `false`. It visits at most `limit` keys, and perhaps fewer although more follow.
     ///
     /// Returns the key to continue [after](SortedRange::after), or `None` if the range ended. The
-    /// first visit counts whatever it returns. Otherwise this is like [`scan`](Self::scan).
+    /// first visit counts whatever it returns. Otherwise this is like a [`scan`](Self::scan) that
+    /// hides internal keys.
     ///
     /// It reads a block for each partition and run of tables, and takes a few MiB of memory. A call
     /// that continues a recent one reads only blocks that have keys near its own.
@@ -92,6 +94,7 @@ impl Engine {
             stored[usize::from(partition.0)] = Some(*keyspace);
         }
         let mut first = FirstKeys::new(low, high, range.is_reverse, limit, KEPT_BYTES);
+        first.hides_internal = Key::is_hidden(Key::INTERNAL, range.prefix);
         let view = self.offer_memtables(&range, &stored, &mut first);
         self.offer_tables(&range, &view, &mut first)
             .inspect_err(|error| self.note_read_error(error))?;
@@ -303,6 +306,14 @@ impl Walk {
                 return Ok(());
             }
             number = if first.is_reverse() { later - 1 } else { later };
+            let boundary = &table.separator(later)[PREFIX_LEN..];
+            if first.hides_internal && boundary.starts_with(Key::INTERNAL) {
+                number = if first.is_reverse() {
+                    number.min(table.block_of(&[prefix, Key::INTERNAL].concat()))
+                } else {
+                    number.max(table.block_of(&[&prefix[..], &past_internal()].concat()))
+                };
+            }
         }
     }
 

@@ -66,9 +66,14 @@ impl Engine {
             .store(is_short, Ordering::Relaxed);
     }
 
+    /// Whether the disk is full, and the reserve hardly suffices for maintenance.
+    pub fn is_reserve_short(&self) -> bool {
+        self.backlog.is_reserve_short.load(Ordering::Relaxed)
+    }
+
     /// Whether a tombstone in the place of this register has to leave the reserve to maintenance.
     pub(crate) fn spares_reserve(&self, old: &Register<Place>) -> bool {
-        if !self.backlog.is_reserve_short.load(Ordering::Relaxed) {
+        if !self.is_reserve_short() {
             return false;
         }
         let held = [old.record, old.pending.map(|(_, held)| held)];

@@ -13,7 +13,6 @@ mod cells;
 mod decoding;
 mod drive;
 mod flight;
-mod internal_keys;
 mod job_turns;
 mod launch;
 mod load;
@@ -30,6 +29,7 @@ mod selection;
 mod serial;
 mod spans;
 mod transactions;
+mod vouching;
 
 pub(crate) use admission::check_name;
 pub(crate) use decoding::Request;
@@ -143,7 +143,7 @@ pub(crate) struct Coordinator {
     commits: serial::CommitBatches,
     quotas: Quotas,
     transactions: transactions::Transactions,
-    internal_keys: internal_keys::InternalKeys,
+    vouched: vouching::Vouched,
     rounds: Rounds,
     /// What keyspaces and keys hold of the capacity for operations and scans.
     shares: Shares,
@@ -169,7 +169,7 @@ impl Coordinator {
             commits: serial::CommitBatches::default(),
             quotas: Quotas::default(),
             transactions: Default::default(),
-            internal_keys: Default::default(),
+            vouched: Default::default(),
             rounds: Rounds::default(),
             shares: Shares::new(config.max_in_flight, config.max_in_flight_bytes),
             hot: HotKeys::new(!seed),

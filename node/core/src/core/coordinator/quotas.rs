@@ -9,7 +9,6 @@ use dunlin_protocol::{
     RequestOptions, Size, Status, Tick, Version,
 };
 
-use super::internal_keys::NEAR;
 use super::own::own_request;
 use super::{Context, Coordinator, Request, Requester, check_name};
 use crate::core::dispatch::Owner;
@@ -19,6 +18,10 @@ const BURST: Duration = Duration::from_secs(1);
 
 /// The most requests that one [charge](Coordinator::charge) counts.
 const MAX_CHARGE: u32 = 1_024;
+
+/// Any client can write internal keys, so only this many more than its quota are exempt from it:
+/// the parts of two uploads.
+const SPARE_INTERNAL_KEYS: u64 = 20_000;
 
 /// How long the sizes that were counted are used.
 const COUNTED_FOR: Duration = Duration::from_secs(1);
@@ -123,7 +126,7 @@ impl Coordinator {
             return Ok(());
         };
         if limited.max_keys > 0 && operation.key.as_bytes().starts_with(Key::INTERNAL) {
-            limited.to_mut().max_keys = limited.max_keys.saturating_add(NEAR);
+            limited.to_mut().max_keys = limited.max_keys.saturating_add(SPARE_INTERNAL_KEYS);
         }
         let why = growth(operation, old_len).and_then(|it| self.exceeded_quota(&limited, it, cx));
         why.map_or(Ok(()), |it| Err(Outcome::because(Status::KeyspaceFull, it)))
@@ -266,10 +269,11 @@ impl Coordinator {
             cx.replica.take_inventory(cx.placement);
             *counted = cx.replica.counted_sizes(cx.placement.topology(), |_| true);
             for (id, size) in counted.iter_mut() {
-                if let Some(keyspace) = cx.placement.topology().keyspace(*id) {
-                    size.keys = self
-                        .internal_keys
-                        .keys_without(keyspace, *size, cx.now.tick);
+                if let Some(keyspace) = cx.placement.topology().keyspace(*id)
+                    && let Some(totals) = cx.replica.inventory.totals.get(id)
+                {
+                    let exempt = keyspace.max_keys.saturating_add(SPARE_INTERNAL_KEYS);
+                    size.keys += totals.internal_as_first.saturating_sub(exempt);
                 }
             }
         }

@@ -14,6 +14,8 @@ use super::RequestId;
 
 /// The requests that a machine has sent to the replicas of a key.
 pub(super) struct Requests {
+    /// The number of steps in hand whose transactions only delete.
+    pub(super) deleting: usize,
     pub(super) keyspace: KeyspaceId,
     pub(super) key: Key,
     pub(super) partition: PartitionId,
@@ -80,6 +82,7 @@ impl Requests {
         list: PreferenceList,
     ) -> Self {
         Self {
+            deleting: 0,
             keyspace,
             key,
             partition,
@@ -160,7 +163,12 @@ impl Requests {
     }
 
     pub(super) fn call(&self, request: RegisterRequest, deadline: Millis) -> RegisterCall {
+        let proposes = matches!(
+            request,
+            RegisterRequest::Accept { .. } | RegisterRequest::Fast { .. }
+        );
         RegisterCall {
+            deletes: self.deleting > 0 && proposes,
             keyspace: self.keyspace,
             partition: self.partition,
             key: self.key.clone(),

@@ -5,21 +5,24 @@ use std::time::Duration;
 
 use dunlin_membership::Placement;
 use dunlin_paxos::{Transaction, TransactionEffect as Effect};
-use dunlin_protocol::phrase::HELD;
-use dunlin_protocol::transaction::{self, Step};
+use dunlin_protocol::phrase::{HELD, LATE, NO_PLACE};
+use dunlin_protocol::transaction::{self, Item, Step};
 use dunlin_protocol::{
-    Hold, Key, KeyspaceId, Level, Millis, OpId, Operation, Outcome, RequestOptions, Size, Stamp,
-    Status, Task, Tick, Version,
+    Failure, Hold, Key, KeyspaceId, Level, Millis, OpId, Operation, Outcome, RequestOptions, Size,
+    Stamp, Status, Task, Tick, Times, Version,
 };
 
 use super::admission::{check_name, keyspace_of};
 use super::drive::SOONEST;
 use super::own::own_request;
-use super::{Context, Coordinator, Owner, Request, RequestId, Requester, Route};
+use super::vouching::VOUCH_EVERY;
+use super::{Context, Coordinator, Owner, Request, RequestId, Requester, Route, reply};
 
 /// How long a transaction keeps releasing keys after its client's time is over. Waiters and the
 /// replicas of its decision do the rest.
 const LINGER: Duration = Duration::from_secs(5);
+/// How long a claim may wait beyond its attempt.
+const CLAIM_OVERTIME: Duration = Duration::from_millis(700);
 const FIRST_BACKOFF: Duration = Duration::from_millis(20);
 /// How often a transaction looks whether a hold has ended.
 const WHILE_HELD: Duration = Duration::from_millis(50);
@@ -49,6 +52,9 @@ struct Running {
     retry_at: Option<Tick>,
     backoff: Duration,
     timer: Tick,
+    /// When its last step ended, and when this node next vouches for it.
+    progress_at: Tick,
+    vouch_at: Tick,
     /// The highest stamp that its steps have seen.
     seen: Stamp,
     /// What it counts towards the bytes in flight.
@@ -94,16 +100,48 @@ pub(super) fn check_claim(
     let is_unaware =
         hold_of(operation.keyspace, placement).is_some_and(|it| operation.epoch < it.since);
     if is_unaware && matches!(task.step(), Some(Step::Claim { .. })) {
-        return Err(late(HELD));
+        return Err(Outcome::late(HELD));
     }
     Ok(())
 }
 
-/// Returns a refusal that tells the client to retry, and to allow more time.
-fn late(why: &str) -> Outcome {
-    let mut late = Outcome::because(Status::Unavailable, why);
-    (late.counts.need, late.counts.alive) = (1, 1);
-    late
+fn rules<'a>(cx: &Context<'a>) -> (&'a Times, Version) {
+    let version = cx.placement.extension().map(|it| it.version);
+    (cx.times, version.unwrap_or(Version::OLDEST))
+}
+
+/// Refuses a transaction before it claims any key, if it could not store its decision. The keys
+/// would stay blocked.
+fn check_place(operation: &Operation, items: &[Item], cx: &Context<'_>) -> Result<(), Outcome> {
+    let stores = items.iter().any(Item::stores);
+    let lacks_quorum = |key: &Key, needs_space: bool| {
+        let partition = cx.placement.partition_of(operation.keyspace, key);
+        let list = cx
+            .placement
+            .preference_list(operation.keyspace, partition)?;
+        let alive = cx.peers.alive(list).iter();
+        let able = alive.filter(|it| !needs_space || cx.peers.takes_writes(list.nodes[*it]));
+        let able = able.collect();
+        (!list.quorums.is_quorum(able)).then(|| list.quorums.count_quorum(able))
+    };
+    let may_redraw = !operation.tried;
+    if lacks_quorum(&operation.key, stores && may_redraw).is_none() {
+        return Ok(());
+    }
+    if may_redraw
+        && items
+            .iter()
+            .all(|it| lacks_quorum(&it.key, stores).is_none())
+    {
+        return Err(Outcome::because(Status::Redraw, NO_PLACE));
+    }
+    // The replicas themselves report full disks.
+    lacks_quorum(&operation.key, false).map_or(Ok(()), |(need, alive)| {
+        let mut refusal = reply::of_failure(Failure::Unavailable { need, alive }, true);
+        refusal.message =
+            "this concerns the partition that would store the transaction's outcome".into();
+        Err(refusal)
+    })
 }
 
 impl Coordinator {
@@ -123,6 +161,10 @@ impl Coordinator {
                 // The refusal must arrive before the client gives up.
                 running.waits_until =
                     matches!(task, Task::Transact(..)).then(|| cx.now.tick + timeout / 2);
+                if cx.has_version(Version::BOOKKEEPING) {
+                    running.vouch_at = cx.now.tick + VOUCH_EVERY;
+                    running.progress_at = cx.now.tick;
+                }
                 (running.client, running.refusal) = (Some((requester, operation)), refusal);
                 self.drive_transaction(cx.dispatch.allocate(Owner::Transaction), running, cx);
             }
@@ -156,11 +198,12 @@ impl Coordinator {
             ));
         }
         let Task::Transact(_, request) = task else {
-            return Ok((Transaction::query(id, &self.times), None));
+            return Ok((Transaction::query(id, rules(cx)), None));
         };
         let mut items = transaction::items_in(request).ok_or_else(reserved)?;
         transaction::check(&items, request.len())?;
         let keyspace = keyspace_of(operation.keyspace, cx.placement.topology())?;
+        check_place(operation, &items, cx)?;
         let mut refusal = None;
         for item in &mut items {
             let (conditions, mutation) = (&item.conditions, item.mutation.as_mut());
@@ -172,14 +215,15 @@ impl Coordinator {
         // It may have more keys than the quota allows at once, so only the first must fit.
         self.take_request(keyspace.id, cx)?;
         self.charge(keyspace.id, items.len() as u32 - 1, cx);
-        Ok((Transaction::run(id, &self.times, items, request), refusal))
+        let ids = (id, self.vouched.latest_try(id));
+        Ok((Transaction::run(ids, rules(cx), items, request), refusal))
     }
 
     /// X7: completes or aborts the try that holds a claim, unless this node is at it already.
     pub(super) fn recover_claim(&mut self, claim: Claim, cx: &mut Context<'_>) {
         if self.transactions.recovering.insert(claim.clone()) {
             cx.counters.claim_recoveries += 1;
-            let machine = Transaction::recover(claim.2, &self.times, claim.1.clone());
+            let machine = Transaction::recover(claim.2, rules(cx), claim.1.clone());
             let mut running = Running::new(machine, claim.0, cx.now.tick);
             running.recovers = Some(claim);
             self.drive_transaction(cx.dispatch.allocate(Owner::Transaction), running, cx);
@@ -189,6 +233,7 @@ impl Coordinator {
     pub(crate) fn step_outcome(&mut self, id: RequestId, outcome: Outcome, cx: &mut Context<'_>) {
         if let Some(mut running) = self.transactions.running.remove(&id.number()) {
             running.seen = running.seen.max(outcome.seen);
+            running.progress_at = cx.now.tick;
             let record = transaction::decode(outcome.content.as_ref());
             running.machine.handle(id.slot(), record.ok_or(outcome));
             self.drive_transaction(id.number(), running, cx);
@@ -199,16 +244,27 @@ impl Coordinator {
         let Some(mut running) = self.transactions.running.remove(&number) else {
             return;
         };
-        if running.waits_until.is_some_and(|it| it <= cx.now.tick)
+        if running.vouch_at.min(running.deadline) <= cx.now.tick && running.vouch_at != Tick::NEVER
+        {
+            running.vouch_at = cx.now.tick + VOUCH_EVERY;
+            if running.client.is_some() && running.waits_until.is_none() {
+                self.vouch(running.keyspace, &running.machine, running.progress_at, cx);
+            }
+        }
+        let is_held = running.waits_until.is_some_and(|it| it <= cx.now.tick);
+        // X7: the next attempt continues with the claims. An abort would make it begin again.
+        let leaves_claims = running.deadline <= cx.now.tick
+            && running.machine.is_claiming()
+            && cx.has_version(Version::BOOKKEEPING);
+        if (is_held || leaves_claims)
             && let Some((requester, _)) = running.client
         {
             self.in_flight_bytes -= running.bytes;
-            return self.deliver(requester, late(HELD), cx);
+            let refusal = Outcome::late(if is_held { HELD } else { LATE });
+            return self.deliver(requester, refusal, cx);
         }
         if running.deadline <= cx.now.tick {
-            running
-                .machine
-                .give_up(late("the transaction did not get all its keys in time"));
+            running.machine.give_up(Outcome::late(LATE));
         }
         if running.retry_at.take_if(|at| *at <= cx.now.tick).is_some()
             && running.waits_until.is_none()
@@ -286,6 +342,7 @@ impl Coordinator {
         running.timer = running
             .retry_at
             .map_or(end, |at| at.min(end))
+            .min(running.vouch_at)
             .max(now + SOONEST);
         cx.dispatch.set_timer(running.timer, number);
         self.transactions.running.insert(number, running);
@@ -300,7 +357,7 @@ impl Coordinator {
     ) -> Result<(), Outcome> {
         check_name(operation, cx.placement)?;
         if is_held(operation.keyspace, cx) {
-            return Err(late(HELD));
+            return Err(Outcome::late(HELD));
         }
         let keyspace = keyspace_of(operation.keyspace, cx.placement.topology())?;
         let exceeded = self.exceeded_quota(keyspace, growth, cx);
@@ -321,6 +378,11 @@ impl Coordinator {
         // A step enters no lineage, so its id need not be unique.
         let op_id = op_id.unwrap_or(Stamp::new(cx.now.wall, 0, 0));
         let timeout = match step {
+            // It keeps its place among the waiters until the next attempt comes.
+            Step::Claim { .. } if cx.has_version(Version::BOOKKEEPING) => {
+                let left = of.deadline.since(cx.now.tick);
+                left + CLAIM_OVERTIME.min(left / 2)
+            }
             Step::Claim { .. } => of.deadline.since(cx.now.tick),
             Step::Decide { .. } | Step::Release(..) => LINGER,
         };
@@ -354,7 +416,8 @@ impl Coordinator {
     }
 
     /// Call this every second.
-    pub(crate) fn age_aborts(&mut self) {
+    pub(crate) fn age_transactions(&mut self, now: Tick) {
+        self.vouched.forget_expired(now);
         self.transactions.aborts.truncate(59);
         self.transactions.aborts.push_front(0);
     }
@@ -370,6 +433,8 @@ impl Running {
             recovers: None,
             waits_until: None,
             deadline,
+            progress_at: Tick::default(),
+            vouch_at: Tick::NEVER,
             retry_at: None,
             backoff: FIRST_BACKOFF,
             timer: Tick::NEVER,

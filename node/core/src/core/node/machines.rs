@@ -104,7 +104,7 @@ impl Machines {
     ) {
         cx.peers.avoidance.replied(from, id.0, &body, cx.now.tick);
         let asked = match id.owner() {
-            Owner::Nobody | Owner::Gossip | Owner::Quota | Owner::Transaction => None,
+            Owner::Nobody | Owner::Gossip | Owner::Transaction => None,
             Owner::Operation | Owner::Proposer => self.coordinator.asked_for_key(id),
             Owner::Scan => self.coordinator.asked_for_scan(id),
             Owner::Batch => self.coordinator.asked_for_batch(id),
@@ -137,7 +137,7 @@ impl Machines {
     pub(super) fn handle_timeout(&mut self, cx: &mut Context<'_>) {
         while let Some(number) = cx.dispatch.pop_timer(cx.now.tick) {
             match Owner::of(number) {
-                Owner::Nobody | Owner::Gossip | Owner::Quota => {
+                Owner::Nobody | Owner::Gossip => {
                     debug_assert!(false, "they set no timers")
                 }
                 Owner::Operation => self.coordinator.flight_timeout(number, cx),
@@ -161,7 +161,6 @@ impl Machines {
                 Owner::Nobody | Owner::Gossip | Owner::Transaction => {}
                 Owner::Operation | Owner::Proposer => self.coordinator.replica_reply(id, reply, cx),
                 Owner::Scan => self.coordinator.scan_reply(id, reply, cx),
-                Owner::Quota => self.coordinator.internal_keys_reply(id, reply, cx),
                 Owner::Batch => self.coordinator.batch_reply(id, reply, cx),
                 Owner::Job(kind) => {
                     self.with_jobs(cx, |jobs, cx| jobs.get(kind).handle_reply(id, reply, cx));
@@ -208,7 +207,7 @@ impl Machines {
     /// Does what the jobs do once a second.
     pub(super) fn handle_round(&mut self, cx: &mut Context<'_>) {
         cx.peers.forget_resting();
-        self.coordinator.age_aborts();
+        self.coordinator.age_transactions(cx.now.tick);
         cx.replica.take_inventory(cx.placement);
         self.with_jobs(cx, |jobs, cx| {
             jobs.topology.begin_round(cx);

@@ -72,6 +72,16 @@ impl Node {
                 self.peers.note(from, notice, now.tick);
                 Some((asker, PeerReplyBody::Pong))
             }
+            PeerRequest::Contended((keyspace, key)) => {
+                self.machines
+                    .coordinator
+                    .note_contention(keyspace, &key, now.tick);
+                Some((asker, PeerReplyBody::Pong))
+            }
+            PeerRequest::Running(ids) => {
+                self.machines.coordinator.note_running(ids, now.tick);
+                Some((asker, PeerReplyBody::Pong))
+            }
             PeerRequest::Operate(operation) => {
                 let request = Request::decode(operation, None, &placement);
                 return self.serve_handed(judging, from, to, request, out);

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use dunlin_protocol::Task;
 use dunlin_protocol::message::{Batch, ClientReply, ClientRequest, ReplyBody};
+use dunlin_protocol::transaction::{Item, items_in};
 use dunlin_protocol::{Action, Consistency, Key, Right, Terms};
 use dunlin_protocol::{Change, Now, Operation, Outcome, Rights, Status, Version};
 
@@ -372,7 +373,8 @@ impl Node {
             (None, _) => return None,
         };
         let missing = rights.check(name, right).err()?;
-        (!self.settles_under_former_name(rights, request))
+        let may_read = || rights.check(name, Right::Read).is_ok() && is_snapshot(request);
+        (!self.settles_under_former_name(rights, request) && !may_read())
             .then(|| (Status::Forbidden, missing.to_string()))
     }
 
@@ -462,4 +464,16 @@ impl Node {
             }
         }
     }
+}
+
+/// Whether a request is a transaction of gets, which needs only the right `read`.
+fn is_snapshot(request: &ClientRequest) -> bool {
+    let (ClientRequest::Operate(operation) | ClientRequest::OperateAt(operation, _)) = request
+    else {
+        return false;
+    };
+    let Task::Transact(_, items) = Task::of(&operation.key, &operation.action) else {
+        return false;
+    };
+    items_in(&items).is_some_and(|items| items.iter().all(Item::only_reads))
 }

@@ -211,7 +211,6 @@ impl Node {
         notice.is_stuck = engine.is_poisoned() || stall >= LAGGING_AFTER;
         notice.is_full = engine.is_disk_full();
         self.with_coordinator(now, out, |coordinator, cx| {
-            coordinator.count_internal_keys(cx);
             notice.demand = coordinator.share_quotas(cx);
             if cx.has_version(Version::OVERLOAD) && cx.peers.note(cx.me, notice.clone(), now.tick) {
                 let request = PeerRequest::Repair(RepairRequest::Notice(notice));

@@ -266,6 +266,7 @@ impl ChunkFetcher {
             number: placed,
             deadline: cx.now.wall + cx.times.op_lifetime,
             request: RegisterRequest::Write { record },
+            deletes: false,
         };
         // Until the replica has it, it could be missed and fetched again.
         if fetch.distance.is_some() || fetch.is_throttled {

@@ -113,5 +113,6 @@ pub(super) fn register_call(
         number,
         deadline,
         request,
+        deletes: false,
     }
 }

@@ -4,13 +4,18 @@
 //! This node's replica nominates one batch of keys after another. All replicas are surveyed, and
 //! the keys on which they agree are dropped. Batches are pipelined, so distance does not limit the
 //! throughput.
+//!
+//! The decisions of finished transactions go the same way, minutes after they were made (X12 of
+//! 2.13). Clients cause that work, so it comes first, and is not throttled.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use dunlin_protocol::message::{AskSurvey, PeerRequest, RepairReply, RepairRequest, Unit};
 use dunlin_protocol::register::{RegisterReply, RegisterRequest, Survey, may_collect};
-use dunlin_protocol::{Answer, Canary, Epoch, Key, Mark, Millis, NodeId, Outcome, Status, Tick};
+use dunlin_protocol::{
+    Answer, Canary, Epoch, Key, Mark, Millis, NodeId, Outcome, Status, Tick, Version,
+};
 
 use super::requests::{Requests, call};
 use super::settling::settling_read;
@@ -26,6 +31,8 @@ const PASSES_IN_GRACE: u32 = 3;
 /// A replica that is not the first one sweeps in one of so many passes. It finds what the first one
 /// lacks, such as a promise.
 const PASSES_OF_OTHERS: u64 = 4;
+/// How many passes over the decisions there are within `op_lifetime`.
+const DECISION_PASSES: u32 = 4;
 /// What a key that was looked at counts for the rate, in bytes.
 const SEEN_KEY_BYTES: usize = 100;
 /// What a nominated key counts, mostly for its CPU time. Once a pass is overdue, only its messages
@@ -53,6 +60,10 @@ pub(crate) struct TombstoneCollector {
     /// The units that the present pass has not finished, and where it continues in the first one.
     waiting: VecDeque<Unit>,
     next: Vec<u8>,
+    /// The same for decisions, each unit with the key at which it continues.
+    decisions: VecDeque<(Unit, Vec<u8>)>,
+    decisions_at: Tick,
+    decision_passes: u64,
     /// Whether this node's replica is listing units or nominating keys.
     is_reading: bool,
     batches: BTreeMap<u64, Batch>,
@@ -68,6 +79,7 @@ struct Batch {
     unit: Unit,
     number: Epoch,
     nodes: Vec<NodeId>,
+    has_decisions: bool,
     /// When its survey began.
     started_at: Millis,
     keys: Vec<Key>,
@@ -94,6 +106,7 @@ enum Step {
 enum Purpose {
     List,
     Nominate(Unit),
+    Decisions(Unit),
     Survey { batch: u64 },
     Drop { batch: u64, index: usize },
     Settle,
@@ -107,6 +120,9 @@ impl Default for TombstoneCollector {
             passes: 0,
             waiting: VecDeque::new(),
             next: Vec::new(),
+            decisions: VecDeque::new(),
+            decisions_at: Tick::default(),
+            decision_passes: 0,
             is_reading: false,
             batches: BTreeMap::new(),
             window: NEAR_BATCHES,
@@ -120,10 +136,19 @@ impl TombstoneCollector {
     /// Begins a pass if one is due. Call it every second.
     pub(crate) fn handle_round(&mut self, cx: &mut JobContext<'_, '_>) {
         self.requests.expire(cx);
-        let is_idle = !self.is_reading && self.waiting.is_empty() && self.batches.is_empty();
+        let is_sweeping = self.batches.values().any(|it| !it.has_decisions);
+        let is_idle = !self.is_reading && self.waiting.is_empty() && !is_sweeping;
         if is_idle && self.pass_at <= cx.now.tick && cx.replica.may_collect() {
             self.is_reading = true;
             self.requests.defer(JobWork::FindAging, Purpose::List, cx);
+        }
+        let is_due = self.decisions.is_empty() && self.decisions_at <= cx.now.tick;
+        if is_due && cx.replica.may_collect() && cx.has_version(Version::BOOKKEEPING) {
+            self.decisions_at = cx.now.tick + cx.times.op_lifetime / DECISION_PASSES;
+            self.decision_passes += 1;
+            let units = cx.replica.inventory.with_decisions();
+            self.decisions = units.map(|unit| (unit, Vec::new())).collect();
+            self.nominate_decisions(cx);
         }
     }
 
@@ -145,7 +170,7 @@ impl TombstoneCollector {
     }
 
     /// Returns a unit's number and replicas, if this node should and can sweep it in this pass.
-    fn replicas_of(&self, unit: Unit, cx: &Context<'_>) -> Option<(Epoch, Vec<NodeId>)> {
+    fn replicas_of(unit: Unit, pass: u64, cx: &Context<'_>) -> Option<(Epoch, Vec<NodeId>)> {
         let topology = cx.placement.topology();
         topology.keyspace(unit.keyspace)?;
         let replicas = topology.replicas(unit.keyspace, unit.partition)?;
@@ -154,14 +179,48 @@ impl TombstoneCollector {
         if Canary::CollectsWithoutAll.is_planted() {
             nodes.retain(|node| cx.peers.is_alive(*node));
         }
-        let is_turn = nodes.first() == Some(&cx.me) || self.passes.is_multiple_of(PASSES_OF_OTHERS);
+        let is_turn = nodes.first() == Some(&cx.me) || pass.is_multiple_of(PASSES_OF_OTHERS);
         let is_possible = replicas.new.is_none() && nodes.iter().all(|it| cx.peers.is_alive(*it));
         (is_turn && is_possible).then_some((replicas.number, nodes))
+    }
+
+    /// Whether another batch for these replicas fits the window.
+    fn has_capacity(&self, nodes: &[NodeId], cx: &Context<'_>) -> bool {
+        let farthest = nodes.iter().map(|node| cx.peers.round_trip(*node)).max();
+        let enough = NEAR_BATCHES + farthest.unwrap_or_default().as_millis() as usize;
+        let key_bytes: usize = self.batches.values().map(|it| it.key_bytes).sum();
+        self.batches.len() < self.window.min(enough) && key_bytes < MAX_KEY_BYTES
+    }
+
+    /// Has the next batch of decisions nominated, if the window allows it.
+    fn nominate_decisions(&mut self, cx: &mut Context<'_>) {
+        while !self.is_reading
+            && let Some((unit, start)) = self.decisions.pop_front()
+        {
+            let Some((_, nodes)) = Self::replicas_of(unit, self.decision_passes, cx) else {
+                continue;
+            };
+            if !self.has_capacity(&nodes, cx) {
+                return self.decisions.push_front((unit, start));
+            }
+            // Most transactions end within a second. Other replicas take only what the first left.
+            let mut age = cx.times.expired_everywhere() + Duration::from_secs(1);
+            age += cx.times.op_lifetime * u32::from(nodes[0] != cx.me);
+            let before = cx.now.wall.minus(age);
+            let work = JobWork::NominateDecisions {
+                unit,
+                start,
+                before,
+            };
+            self.is_reading = true;
+            self.requests.defer(work, Purpose::Decisions(unit), cx);
+        }
     }
 
     /// Has the next batch nominated, if the window and the throttle allow it.
     fn nominate(&mut self, cx: &mut JobContext<'_, '_>) {
         let now = cx.now.tick;
+        self.nominate_decisions(cx);
         if self.is_reading || self.settling >= MAX_SETTLING {
             return;
         }
@@ -172,15 +231,12 @@ impl TombstoneCollector {
             if self.next.is_empty() {
                 self.held_back.remove(&unit);
             }
-            let replicas = self.replicas_of(unit, cx);
+            let replicas = Self::replicas_of(unit, self.passes, cx);
             let Some((_, nodes)) = replicas.filter(|_| !self.held_back.contains_key(&unit)) else {
                 self.end_unit();
                 continue;
             };
-            let farthest = nodes.iter().map(|node| cx.peers.round_trip(*node)).max();
-            let enough = NEAR_BATCHES + farthest.unwrap_or_default().as_millis() as usize;
-            let key_bytes: usize = self.batches.values().map(|it| it.key_bytes).sum();
-            if self.batches.len() >= self.window.min(enough) || key_bytes >= MAX_KEY_BYTES {
+            if !self.has_capacity(&nodes, cx) {
                 return;
             }
             if let Some(at) = cx.throttle.opens_at(Lane::Maintenance, now) {
@@ -225,14 +281,30 @@ impl TombstoneCollector {
             let id = self.requests.note(cx.me, Purpose::Settle, cx);
             cx.start(id, settling_read(unit, key));
         }
-        let keys = found.collectable;
-        let Some((number, nodes)) = self.replicas_of(unit, cx).filter(|_| !keys.is_empty()) else {
+        self.start_batch(unit, found.collectable, false, cx);
+    }
+
+    fn start_batch(
+        &mut self,
+        unit: Unit,
+        keys: Vec<Key>,
+        has_decisions: bool,
+        cx: &mut Context<'_>,
+    ) {
+        let pass = if has_decisions {
+            self.decision_passes
+        } else {
+            self.passes
+        };
+        let Some((number, nodes)) = Self::replicas_of(unit, pass, cx).filter(|_| !keys.is_empty())
+        else {
             return;
         };
         let batch = Batch {
             unit,
             number,
             nodes,
+            has_decisions,
             started_at: Millis::NONE,
             key_bytes: keys.iter().map(|key| key.as_bytes().len()).sum(),
             keys,
@@ -298,7 +370,10 @@ impl TombstoneCollector {
         batch.open -= 1;
         match (index, reply) {
             (Some(_), Reply::Answer(Answer::Reply(reply))) => {
-                if node == cx.me && matches!(reply, RegisterReply::Dropped) {
+                let is_dropped = node == cx.me && matches!(reply, RegisterReply::Dropped);
+                if is_dropped && batch.has_decisions {
+                    Mark::DecisionCollected.meet();
+                } else if is_dropped {
                     Mark::KeyCollected.meet();
                     cx.counters.collected_keys += 1;
                 }
@@ -309,7 +384,7 @@ impl TombstoneCollector {
             }
             (None, _) => {
                 batch.step = Step::End;
-                if !is_retried {
+                if !is_retried && !batch.has_decisions {
                     self.held_back.insert(batch.unit, node);
                 }
             }
@@ -400,7 +475,13 @@ impl Job for TombstoneCollector {
                 (self.held_back).retain(|unit, _| units.binary_search(unit).is_ok());
                 (self.waiting, self.window) = (units.into(), NEAR_BATCHES);
             }
-            (Purpose::List, _) => {}
+            (Purpose::Decisions(unit), Reply::Read(JobRead::Nominated(found))) => {
+                if let Some(next) = found.next {
+                    self.decisions.push_front((unit, next));
+                }
+                self.start_batch(unit, found.collectable, true, cx);
+            }
+            (Purpose::List | Purpose::Decisions(_), _) => {}
             (Purpose::Nominate(unit), Reply::Read(JobRead::Nominated(found))) => {
                 self.take_nominated(unit, found, cx);
             }

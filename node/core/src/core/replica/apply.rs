@@ -5,7 +5,6 @@
 
 use dunlin_protocol::message::Unit;
 use dunlin_protocol::register::{Change, Register};
-use dunlin_protocol::transaction::decided_by;
 use dunlin_protocol::{Key, KeyspaceId, Millis, Record, RecordHead};
 use dunlin_storage::{Place, Position, Prepared, Updated, WriteError};
 
@@ -34,13 +33,16 @@ impl Replica {
             self.replaced.note(unit.partition, register, change, latest);
             decided
         };
-        prepared.is_exempt = Some(unblocks);
+        prepared.is_exempt.get_or_insert(unblocks);
         let updated =
             (self.store).try_update(key_in(unit, key), prepared, record, stored_at, rule)?;
         let (register, position) = (&updated.entry.register, updated.entry.position);
         match change {
             Some(Change::Commit { .. }) => self.note_commit(position),
-            Some(Change::Accept { .. }) if record.is_some_and(|it| it.expires_at.is_some()) => {
+            Some(Change::Accept { .. })
+                if record.is_some_and(|it| it.expires_at.is_some())
+                    && !Key::is_bookkeeping(key.as_bytes()) =>
+            {
                 self.reclaimer.serial.accepted += 1;
             }
             _ => {}
@@ -48,7 +50,8 @@ impl Replica {
         if let (Some(drops), Some(head)) = (&mut self.drops, dropped) {
             drops.push((unit.keyspace, key.clone(), head));
         }
-        if record_in(register).is_some_and(|it| Some(it) != before) && !unit.keyspace.is_chunks() {
+        let is_watched = !unit.keyspace.is_chunks() && !Key::is_bookkeeping(key.as_bytes());
+        if is_watched && record_in(register).is_some_and(|it| Some(it) != before) {
             self.watchers.note(unit, key, position);
         }
         // Catch-up leaves the topology's own key alone.
@@ -93,5 +96,5 @@ impl Replica {
 fn unblocks(key: &[u8], proposal: RecordHead, old: &Register<Place>) -> bool {
     let held = [old.record.as_ref(), old.pending.as_ref().map(|it| &it.1)];
     held.into_iter().flatten().any(|it| it.head.is_claimed())
-        || proposal.value_len < 16 && decided_by(key).is_some()
+        || proposal.value_len < 16 && Key::is_bookkeeping(key)
 }

@@ -3,6 +3,7 @@
 use dunlin_membership::Placement;
 use dunlin_protocol::message::{PeerReplyBody, RegisterCall, ReplicaScan, Unit};
 use dunlin_protocol::register::{Change, Register, RegisterReply, RegisterRequest, View, Want};
+use dunlin_protocol::transaction::decided_by;
 use dunlin_protocol::{Epoch, HybridClock, KeyspaceId, Millis, PartitionId, Stamp, Status};
 use dunlin_storage::{KeyRef, Place, Position, ReadError, Wait, WriteError};
 
@@ -154,7 +155,7 @@ impl Replica {
             return Err(prepare().into());
         }
         let Ready {
-            prepared,
+            mut prepared,
             holding,
             removals,
         } = ready.unwrap_or_default();
@@ -187,10 +188,16 @@ impl Replica {
                 };
                 return (RegisterReply::Written { stamp }, replaces.then_some(store));
             }
-            let decision = register.decide(request, wall, &times);
+            let decision = match decided_by(key.key) {
+                Some(id) => register.decide_decision(id, request, wall, &times),
+                None => register.decide(request, wall, &times),
+            };
             is_taken = decision.change.is_some_and(|it| it.takes_record());
             (decision.reply, decision.change)
         };
+        if call.deletes && !self.engine().is_reserve_short() {
+            prepared.is_exempt = Some(|_, _, _| true);
+        }
         let updated = self.apply(
             (unit_of(call), &call.key),
             prepared,

@@ -115,6 +115,7 @@ impl Reading<'_> {
             after: after.map(Key::as_bytes),
             prefix: &work.prefix,
             end: &end,
+            hides_internal: true,
             ..ScanRange::all(stored, partition, partition)
         };
         let (mut found, mut last) = (Vec::new(), Vec::new());
@@ -131,7 +132,7 @@ impl Reading<'_> {
             visited.key.clone_into(&mut last);
             let skips_deleted = since.is_none() || Canary::FeedSkipsTombstones.is_planted();
             match visited.entry.register.record {
-                _ if Key::is_hidden(visited.key, &work.prefix) => *skipped += 1,
+                _ if Key::is_bookkeeping(visited.key) => *skipped += 1,
                 Some(held) if !(held.head.tombstone && skips_deleted) || is_marked(&held.head) => {
                     let value = (!work.keys_only).then(|| held.place.frame_len() as usize);
                     read.bytes += visited.key.len() + value.unwrap_or(0).max(ENTRY_BYTES);

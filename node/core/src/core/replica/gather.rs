@@ -296,6 +296,7 @@ impl Reading<'_> {
             limit_bytes: limit_bytes.clamp(1, PAGE_BYTES as u32),
             want: Want::HEAD,
             digest_only: false,
+            hides_internal: true,
         };
         let (mut entries, mut upto, mut position) = (Vec::new(), None, Position::default());
         for &(partition, _) in partitions {
@@ -397,12 +398,13 @@ impl Reading<'_> {
                 prefix: &gather.prefix,
                 start: &gather.start,
                 end: &gather.end,
+                hides_internal: true,
                 ..ScanRange::all(gather.keyspace, partition, partition)
             };
             let mut sum = Sum::default();
             let visit = &mut |&Visited { key, entry, .. }: &Visited<'_>| {
                 position = position.max(entry.position);
-                Key::is_hidden(key, &gather.prefix) || sum.add(key, entry, wall)
+                sum.add(key, entry, wall)
             };
             let is_whole = self.store.scan(range, PARTITION_KEYS, self.wait, visit);
             let is_whole = is_whole.map_err(|error| self.unread(&error))?;

@@ -44,6 +44,8 @@ pub(crate) struct Totals {
     pub(crate) keys: u64,
     /// The size of the partitions whose first voter is this node.
     as_first: Size,
+    /// The number of internal keys in those, without bookkeeping.
+    pub(crate) internal_as_first: u64,
     /// The number of tombstones and stubs, and the partitions that have any.
     pub(crate) tombstones: u64,
     pub(crate) with_tombstones: BTreeSet<PartitionId>,
@@ -55,6 +57,8 @@ struct Held {
     root: Digest,
     size: Size,
     tombstones: u64,
+    internal: u64,
+    has_bookkeeping: bool,
 }
 
 /// What one partition holds of a group.
@@ -104,6 +108,8 @@ impl Contents {
         if self.is_first {
             totals.as_first -= old_size;
             totals.as_first += size;
+            totals.internal_as_first -= old.map_or(0, |it| it.internal);
+            totals.internal_as_first += new.map_or(0, |it| it.internal);
         }
         if tombstones > 0 {
             totals.with_tombstones.insert(lead.partition);
@@ -201,8 +207,10 @@ impl Inventory {
                     let totals = self.totals.entry(*keyspace).or_default();
                     if is_first {
                         totals.as_first += held.size;
+                        totals.internal_as_first += held.internal;
                     } else {
                         totals.as_first -= held.size;
+                        totals.internal_as_first -= held.internal;
                     }
                 }
             }
@@ -228,6 +236,8 @@ impl Inventory {
             root,
             size: found.size,
             tombstones: found.tombstones,
+            internal: found.internal,
+            has_bookkeeping: found.bookkeeping > 0,
         });
         contents.set(
             lead,
@@ -267,6 +277,14 @@ impl Inventory {
             }
         }
         root
+    }
+
+    /// Returns the units that hold decisions of transactions.
+    pub(crate) fn with_decisions(&self) -> impl Iterator<Item = Unit> {
+        self.contents.iter().flat_map(|(lead, contents)| {
+            let held = contents.held.iter().filter(|(_, it)| it.has_bookkeeping);
+            held.map(|(&keyspace, _)| Unit { keyspace, ..*lead })
+        })
     }
 
     /// Returns the relative size of each occupied partition, by its assignment.

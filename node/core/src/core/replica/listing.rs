@@ -1,9 +1,11 @@
 //! What catch-up and collection read from the disk: changes, surveys, and keys that need a job.
 
+use dunlin_protocol::Stamp;
 use dunlin_protocol::message::{
     AskChanges, AskSurvey, Changes, PeerReplyBody, RepairReply, RepairRequest, Unit,
 };
 use dunlin_protocol::register::{RecordView, Survey, Want};
+use dunlin_protocol::transaction::{decided_by, decision_key};
 use dunlin_protocol::{Ballot, Canary, Key, Millis, Status, Times};
 use dunlin_storage::{Found, KeyRef, Listed, Position, ScanRange, Visited};
 
@@ -50,6 +52,12 @@ pub(crate) enum JobWork {
         start: Vec<u8>,
         at: Millis,
         times: Times,
+    },
+    /// The same for the decisions of a unit's transactions, whose ids are before a time.
+    NominateDecisions {
+        unit: Unit,
+        start: Vec<u8>,
+        before: Millis,
     },
 }
 
@@ -202,9 +210,13 @@ impl Reading<'_> {
         times: &Times,
     ) -> Result<Vec<Survey>, Unread> {
         let mut latest = Millis::NONE;
-        let survey = |key| {
+        let survey = |key: &Key| {
             let entry = self.store.entry(key_in(asked.unit, key));
             let entry = entry.map_err(|error| self.unread(&error))?;
+            if let Some(id) = decided_by(key.as_bytes()) {
+                // No reader of the change feed has seen it.
+                return Ok((entry.register).survey_decision(id, asked.started_at, wall, times));
+            }
             let survey = entry.register.survey(asked.started_at, wall, times);
             if entry.register.record.is_some() && matches!(survey, Survey::Collectable { .. }) {
                 latest = latest.max(entry.register.stored_at);
@@ -260,6 +272,11 @@ impl Reading<'_> {
                 at,
                 times,
             } => self.nominate(unit, &start, at, &times).ok(),
+            JobWork::NominateDecisions {
+                unit,
+                start,
+                before,
+            } => self.nominate_decisions(unit, &start, before).ok(),
         };
         done.unwrap_or(JobRead::Failed)
     }
@@ -283,6 +300,31 @@ impl Reading<'_> {
             .map(JobRead::Pendings)
     }
 
+    /// Decisions are in the order of their ids. The survey shows which ones are finished.
+    fn nominate_decisions(
+        &self,
+        unit: Unit,
+        start: &[u8],
+        before: Millis,
+    ) -> Result<JobRead, Unread> {
+        let end = decision_key(Stamp::new(before, 0, 0));
+        let range = ScanRange {
+            prefix: Key::BOOKKEEPING,
+            start,
+            end: end.as_bytes(),
+            ..self.range(unit, None)
+        };
+        let mut page = Nominated::default();
+        let is_over = self.store.engine.scan(range, PAGE_KEYS, &mut |_, key, _| {
+            page.collectable.extend(Key::new(key.to_vec()));
+            true
+        });
+        let is_over = is_over.map_err(|error| self.unread(&error))?;
+        let last = page.collectable.last().filter(|_| !is_over);
+        page.next = last.map(|key| [key.as_bytes(), &[0]].concat());
+        Ok(JobRead::Nominated(page))
+    }
+
     fn nominate(
         &self,
         unit: Unit,
@@ -302,7 +344,7 @@ impl Reading<'_> {
             next: aged.next,
             ..Nominated::default()
         };
-        let long_ago = at.minus(times.op_lifetime + 2 * times.max_clock_skew);
+        let long_ago = at.minus(times.expired_everywhere());
         for (key, register) in aged.keys {
             let head = register.head();
             // A promise on a plain value is purged only once the value has a ballot.

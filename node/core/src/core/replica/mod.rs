@@ -262,6 +262,8 @@ impl Replica {
             | PeerRequest::Change(_)
             | PeerRequest::OperateAt(..)
             | PeerRequest::Settle(_)
+            | PeerRequest::Running(_)
+            | PeerRequest::Contended(_)
             | PeerRequest::Relay(_)
             | PeerRequest::Operate(_) => None,
         }

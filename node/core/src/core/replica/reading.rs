@@ -191,6 +191,7 @@ impl Reading<'_> {
             prefix: &scan.prefix,
             start: &scan.start,
             end: &scan.end,
+            hides_internal: scan.hides_internal,
         };
         let limit = scan.limit.clamp(1, PAGE_ENTRIES) as usize;
         let limit_bytes = (scan.limit_bytes as usize).clamp(1, PAGE_BYTES);

@@ -24,7 +24,7 @@ impl Replica {
     /// Whether the clock has been confirmed for so long that all which was stored by a wrong one
     /// has reached the other replicas, or never will (condition 7 in docs/protocol.md 1.10).
     pub(crate) fn may_collect(&self) -> bool {
-        let needed = self.times.op_lifetime + 2 * self.times.max_clock_skew;
+        let needed = self.times.expired_everywhere();
         self.confirmed_since
             .is_some_and(|since| self.tick.since(since) >= needed)
     }

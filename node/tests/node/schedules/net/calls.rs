@@ -45,6 +45,7 @@ impl Net {
             number: list.expect("placed").number,
             deadline,
             request,
+            deletes: false,
         };
         let from = NodeId((replica as u64 + 1) % self.nodes.len() as u64 + 1);
         let reply_to = ReplyTo {

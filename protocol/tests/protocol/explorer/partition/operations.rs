@@ -266,7 +266,13 @@ impl World {
             mutation,
         };
         let step = match it.does {
-            Does::Claim => Some(Step::Claim { wants_value: true }.into()),
+            Does::Claim => Some(
+                Step::Claim {
+                    wants_value: true,
+                    deletes: false,
+                }
+                .into(),
+            ),
             Does::Release(owner) => Some(Step::Release(owner, None).into()),
             _ => None,
         };

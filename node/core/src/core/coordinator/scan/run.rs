@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use dunlin_protocol::availability::Access;
 use dunlin_protocol::message::{PeerRequest, ReplicaScan, ScanCursor, ScanRequest};
-use dunlin_protocol::{Action, Key, Outcome, PartitionId, Status};
+use dunlin_protocol::{Action, Key, Outcome, PartitionId, Status, Version};
 use dunlin_quorum::{PageRequest, Scan, ScanEnding, ScanPlan};
 
 use super::flight::{Kind, PAGE_BYTES, Run, ScanMachine, Sent};
@@ -122,6 +122,7 @@ impl Coordinator {
         let request = &scan.request;
         let call = ReplicaScan {
             digest_only: false,
+            hides_internal: cx.has_version(Version::BOOKKEEPING),
             keyspace: request.keyspace,
             epoch: cx.placement.epoch(),
             number: run.number,

@@ -21,7 +21,8 @@ pub(super) use key::SerialKeys;
 
 use std::time::Duration;
 
-use dunlin_protocol::{Action, Failure, Mark, Outliers, Status};
+use dunlin_protocol::message::PeerRequest;
+use dunlin_protocol::{Action, Failure, Key, KeyspaceId, Mark, Outliers, Status, Tick};
 use dunlin_protocol::{Outcome, ReplicaSet, Version};
 use dunlin_quorum::{Read, Scope};
 
@@ -173,19 +174,34 @@ impl Coordinator {
             .then_some(first)
     }
 
-    /// Hands the operations of a proposer that was outbid to the key's first replica, if the other
-    /// proposer may be in another region. Across a WAN, two would hinder each other for long.
+    pub(crate) fn note_contention(&mut self, keyspace: KeyspaceId, key: &Key, now: Tick) {
+        self.contention.note(keyspace, key, now);
+    }
+
+    /// Hands the operations of a proposer that was outbid or blocked to the key's first replica, if
+    /// the other proposer may be in another region. Across a WAN, two would hinder each other for
+    /// long, and the waiters of one would never get a key that the other passes on.
     fn yield_key(&mut self, key: u64, cx: &mut Context<'_>) {
         let Some(serial) = self.serial.get(key) else {
             return;
         };
         let requests = &serial.requests;
         let (quorums, first) = (requests.list.quorums, requests.list.nodes[0]);
-        if !serial.proposer.is_outbid()
-            || !quorums.spans_regions()
-            || !quorums.followers().is_empty()
-            || first == self.me
+        if !quorums.spans_regions() || !quorums.followers().is_empty() {
+            return;
+        }
+        let is_blocked = serial.proposer.is_blocked() && cx.has_version(Version::BOOKKEEPING);
+        if is_blocked
+            && self
+                .contention
+                .announce(requests.keyspace, &requests.key, cx.now.tick)
         {
+            let contended = PeerRequest::Contended((requests.keyspace, requests.key.clone()));
+            for node in requests.list.nodes.iter().filter(|it| **it != self.me) {
+                cx.tell(*node, &contended);
+            }
+        }
+        if !(serial.proposer.is_outbid() || is_blocked) || first == self.me {
             return;
         }
         self.contention

@@ -1,6 +1,6 @@
 //! The steps of this node's proposers: operations, requests, answers and timeouts.
 
-use dunlin_paxos::{Attempt, Config, Effect, Ending, Proposer};
+use dunlin_paxos::{Attempt, Config, Effect, Ending, Overdue, Proposer};
 use dunlin_protocol::register::RegisterRequest;
 use dunlin_protocol::transaction::Step;
 use dunlin_protocol::{Answer, Failure, Level, Version};
@@ -37,6 +37,7 @@ impl Coordinator {
             return self.set_timer(number, cx);
         }
         serial.operations += 1;
+        serial.requests.deleting += usize::from(step.is_some_and(Step::deletes));
         serial.operation_bytes += bytes;
         let replicas = serial.requests.list.replicas;
         let need = match flight.options.consistency.base_level() {
@@ -192,7 +193,8 @@ impl Coordinator {
         let abandoned = serial
             .proposer
             .take_abandoned()
-            .map(|it| (requests.keyspace, requests.key.clone(), it));
+            .filter(|(id, why)| *why == Overdue::Wounded || !self.vouched.has(*id, cx.now.tick))
+            .map(|(id, _)| (requests.keyspace, requests.key.clone(), id));
         for replica in serial.proposer.take_overdue().iter() {
             self.acceptors
                 .note_failure(serial.requests.list.nodes[replica]);
@@ -270,6 +272,7 @@ impl Coordinator {
             return;
         };
         serial.operations -= 1;
+        serial.requests.deleting -= usize::from(flight.task.step().is_some_and(Step::deletes));
         serial.operation_bytes -= flight.operation_bytes();
         // Without a clock this node has done nothing. The node that handed the operation over knows
         // whether it was tried, and continues with another one.

@@ -412,6 +412,7 @@ impl CatchUp {
             limit_bytes: (256 << 10) * factor,
             want: Want::HEAD,
             digest_only: true,
+            hides_internal: false,
         });
         for node in [list.peer, cx.me] {
             self.requests

@@ -183,6 +183,7 @@ impl Transfers {
             limit_bytes,
             want: *want,
             digest_only: *digest_only,
+            hides_internal: false,
         };
         let id = flight.ask(number, node, cx.now.tick, effect);
         let request = PeerRequest::Scan(scan);
@@ -210,6 +211,7 @@ impl Transfers {
             number: flight.moving.number,
             deadline: cx.now.wall + cx.times.op_lifetime,
             request,
+            deletes: false,
         };
         let request = PeerRequest::Register(call);
         cx.send(node, id, &request);
