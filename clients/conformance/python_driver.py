@@ -63,7 +63,11 @@ def _sum(number: int | None) -> str | None:
 def _failure(error: DunlinError) -> Fields:
     in_doubt = isinstance(error, dunlin.OutcomeUnknown)
     fields: Fields = {"code": error.code, "in_doubt": in_doubt, "message": str(error)}
-    return {"error": fields | {"failed_items": error.failed_items}}
+    current = {
+        at: {"value": _base64(it.value), "version": it.version}
+        for at, it in error.current_values.items()
+    }
+    return {"error": fields | {"failed_items": error.failed_items, "current_values": current}}
 
 
 def _item_answer(item: Fields, result: Entry | Written | DunlinError | None) -> Fields:
@@ -74,11 +78,19 @@ def _item_answer(item: Fields, result: Entry | Written | DunlinError | None) -> 
     return {"ok": result and _entry(result)}
 
 
-async def _batch(db: AsyncClient, items: list[Fields], is_atomic: bool) -> list[Fields]:
-    operations = [getattr(dunlin.op, it["op"])(**_arguments(it)) for it in items]
+def _operation(item: Fields) -> dunlin.op.Item:
+    if item["op"] == "check_lock":
+        return dunlin.op.check_lock(item["key"], item["token"])
+    operation: dunlin.op.Item = getattr(dunlin.op, item["op"])(**_arguments(item))
+    return operation
+
+
+async def _batch(db: AsyncClient, command: Fields) -> list[Fields]:
+    items = command["items"]
+    operations = [_operation(it) for it in items]
     results = (
-        await db.transact(operations)
-        if is_atomic
+        await db.transact(operations, **_pick(command, "return_current"))
+        if command["op"] == "transact"
         else await db.batch(operations, return_errors=True)
     )
     return [_item_answer(*pair) for pair in zip(items, results, strict=True)]
@@ -163,8 +175,8 @@ class Interpreter:
             case "update":
                 suffix = arguments.pop("value")
                 await db.update(change=lambda old: (old or b"") + suffix, **arguments)
-            case "batch" | "transact" as method:
-                return await _batch(db, command["items"], method == "transact")
+            case "batch" | "transact":
+                return await _batch(db, command)
             case "update_many":
                 await _update_many(db, **arguments)
             case "scan":

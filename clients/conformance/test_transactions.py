@@ -40,6 +40,39 @@ def test_failed_items_are_listed_even_after_a_lost_reply(
     assert keyspace.contents() == {}
 
 
+def test_a_failed_condition_returns_its_value(db: Driver) -> None:
+    versions = [db("put", key=key, value=value) for key, value in [("a", b"0"), ("c", b"\xff")]]
+    checks = [command("check", key="c", if_absent=True), command("check", key="d", if_present=True)]
+    error = db.ask("transact", items=[*PAY, *checks], return_current=True)["error"]
+    assert error["failed_items"] == [0, 2, 3]
+    assert error["current_values"] == {
+        "0": {"value": b"0", "version": versions[0]},
+        "2": {"value": b"\xff", "version": versions[1]},
+    }
+    assert db.ask("transact", items=checks)["error"]["current_values"] == {}
+
+
+def test_a_check_needs_a_condition(db: Driver, keyspace: Keyspace) -> None:
+    items = [command("check", key="c", if_present=False), command("put", key="a", value="")]
+    assert db.refusal("transact", items=items) == "INVALID_ARGUMENT"
+    assert keyspace.contents() == {}
+
+
+def test_only_the_holder_of_a_lock_commits(db: Driver, keyspace: Keyspace) -> None:
+    def save(token: str) -> dict[str, Any]:
+        held = command("check_lock", key="job", token=token)
+        return db.ask("transact", items=[command("put", key="by", value=token), held])
+
+    first = db("lock", name="job", lease=15_000, wait=0)
+    ok(save(first))
+    db("close", name="job")
+    assert refusal(save(first)) == "PRECONDITION_FAILED"
+    second = db("lock", name="job", lease=15_000, wait=0)
+    ok(save(second))
+    assert save(first)["error"]["failed_items"] == [1]
+    assert keyspace.contents()[b"by"] == second.encode()
+
+
 def test_a_transaction_has_limits(db: Driver, keyspace: Keyspace) -> None:
     puts = [command("put", key=str(it), value="") for it in range(101)]
     for items in ([], puts, puts[:1] * 2):

@@ -19,8 +19,17 @@ type Error struct {
 	Cause *Error
 	// FailedItems has the positions of the ops that have kept a transaction from committing.
 	FailedItems []int
+	// CurrentValues has, by position, the value of each op with [Op.ReturnCurrent] whose condition
+	// has failed.
+	CurrentValues map[int]Current
 
 	wrapped error
+}
+
+// Current is the value that has made a condition of a transaction fail.
+type Current struct {
+	Value   []byte
+	Version Version
 }
 
 // Errors to match with [errors.Is]. For other codes, use [errors.As].

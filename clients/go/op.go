@@ -19,6 +19,7 @@ type Op struct {
 	fields     fields // named as in the HTTP interface
 	attributes url.Values
 	keepTTL    bool
+	current    bool
 	superseded *atomic.Bool
 	err        error
 }

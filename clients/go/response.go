@@ -22,13 +22,18 @@ type response struct {
 
 // A problem is an error as a node sends it.
 type problem struct {
-	Status  int                   `json:"status"`
-	Code    string                `json:"code"`
-	Detail  string                `json:"detail"`
-	InDoubt *bool                 `json:"in_doubt"`
-	Settled bool                  `json:"settled"`
-	Retry   string                `json:"retry"`
-	Failed  []struct{ Index int } `json:"failed"`
+	Status  int          `json:"status"`
+	Code    string       `json:"code"`
+	Detail  string       `json:"detail"`
+	InDoubt *bool        `json:"in_doubt"`
+	Settled bool         `json:"settled"`
+	Retry   string       `json:"retry"`
+	Failed  []failedItem `json:"failed"`
+}
+
+type failedItem struct {
+	Index   int
+	Current *wireEntry
 }
 
 func (p problem) failure(writes bool) *failure {
@@ -37,12 +42,19 @@ func (p problem) failure(writes bool) *failure {
 			"the node is too old, so upgrade it to 0.1.2 or later. It said: %s", p.Detail)}
 	}
 	var failed []int
+	var current map[int]Current
 	for _, item := range p.Failed {
 		failed = append(failed, item.Index)
+		if item.Current != nil {
+			if current == nil {
+				current = map[int]Current{}
+			}
+			current[item.Index] = Current{item.Current.entry().Value, item.Current.Version}
+		}
 	}
 	return &failure{
 		kind:     answered,
-		err:      &Error{Code: p.Code, Detail: p.Detail, FailedItems: failed},
+		err:      &Error{Code: p.Code, Detail: p.Detail, FailedItems: failed, CurrentValues: current},
 		status:   p.Status,
 		mayApply: writes && p.InDoubt != nil && *p.InDoubt,
 		settled:  p.Settled,

@@ -16,6 +16,19 @@ const maxTransactionReplyBytes = 16 << 20
 // CheckOp has conditions on a key that a [Client.Transact] does not change.
 func CheckOp(key string, conditions ...Option) Op { return newOp("check", key, nil, conditions) }
 
+// CheckLockOp lets a [Client.Transact] commit only if a lock is still held under this
+// [Lock.Token].
+func CheckLockOp(name, token string) Op {
+	return newOp("check_lock", name, nil, []Option{field("token", token)})
+}
+
+// ReturnCurrent returns the op with a request for the key's value, should its condition fail in a
+// [Client.Transact]. [Error.CurrentValues] then has it.
+func (op Op) ReturnCurrent() Op {
+	op.current = true
+	return op
+}
+
 // Transact applies up to 100 ops on different keys atomically, and returns their results in order.
 // A get of a missing key has [ErrNotFound] in its result. If any other op fails, nothing changes,
 // and [Error.FailedItems] has the positions. The level is always serial.
@@ -116,6 +129,9 @@ func (c *Client) transact(ctx context.Context, ops []Op) (results []transactionR
 		}
 		items[i], writes = op.item(), writes || op.verb != "get"
 		items[i]["op"] = op.verb
+		if op.current {
+			items[i]["return_current"] = true
+		}
 		if len(op.attributes) > 0 {
 			items[i]["attributes"] = joinAttributes(op.attributes)
 		}

@@ -11,7 +11,12 @@ import { Mutation } from "./mutation.js";
 import { download, get, type Download } from "./read.js";
 import { scan, type ScanOptions } from "./scan.js";
 import { transact, updateMany } from "./transaction.js";
-import type { ManyUpdater, TransactionItem, TransactionResult } from "./transaction.js";
+import type {
+  ManyUpdater,
+  TransactOptions,
+  TransactionItem,
+  TransactionResult,
+} from "./transaction.js";
 import type {
   AppendOptions,
   Bytes,
@@ -124,7 +129,7 @@ export class Keyspace {
    */
   async transact<const Items extends readonly TransactionItem[]>(
     items: Items,
-    options: CallOptions = {},
+    options: TransactOptions = {},
   ): Promise<{ [Index in keyof Items]: TransactionResult<Items[Index]> }> {
     const results = await transact(this.#scope, items, options);
     return results as { [Index in keyof Items]: TransactionResult<Items[Index]> };

@@ -1,3 +1,9 @@
+/** The value that has made a condition of a transaction fail. */
+export interface Current {
+  value: Buffer;
+  version: string;
+}
+
 /** The error of any call. */
 export class DunlinError extends Error {
   override readonly name = "DunlinError";
@@ -7,6 +13,8 @@ export class DunlinError extends Error {
   readonly inDoubt: boolean;
   /** The positions of the items that have kept a transaction from committing. */
   failedItems: readonly number[] = [];
+  /** With `returnCurrent`, the value of each of those whose condition has failed. */
+  currentValues: ReadonlyMap<number, Current> = new Map();
 
   constructor(code: string, message: string, options?: { cause?: unknown; inDoubt?: boolean }) {
     super(message, options);

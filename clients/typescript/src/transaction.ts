@@ -18,8 +18,20 @@ import type { Bytes, CallOptions, Conditions, Entry, Written } from "./types.js"
 import { afterConflict, type UpdateOptions } from "./update.js";
 import { withId, writtenOf, type JsonWritten } from "./write.js";
 
-/** A read, a write, or conditions on a key that stays as it is. */
-export type TransactionItem = BatchItem | ({ op: "check"; key: Bytes } & Conditions);
+/**
+ * A read, a write, conditions on a key that stays as it is, or the name of a lock that must still
+ * be held under its fencing token.
+ */
+export type TransactionItem =
+  | BatchItem
+  | ({ op: "check"; key: Bytes } & Conditions)
+  | { op: "check_lock"; key: Bytes; token: string };
+
+/** The options of a transaction. */
+export interface TransactOptions extends CallOptions {
+  /** Whether an error has the `currentValues` of the items whose conditions have failed. */
+  returnCurrent?: boolean | undefined;
+}
 
 /** The result of an item. A check has the current version. */
 export type TransactionResult<Item = TransactionItem> = Item extends { op: "get" }
@@ -39,10 +51,11 @@ type JsonResult = JsonEntry & JsonWritten & { status: number; exact_attributes?:
 export async function transact(
   scope: Scope,
   items: readonly TransactionItem[],
-  options: CallOptions,
+  options: TransactOptions,
 ): Promise<TransactionResult[]> {
   const reads = items.map((it) => (it.op === "get" ? keyBytes(it.key) : null));
-  const results = await send(scope, items.map(encode), reads.includes(null), options);
+  const encoded = items.map((it) => encode(it, options.returnCurrent));
+  const results = await send(scope, encoded, reads.includes(null), options);
   return results.map((result, index) => {
     const key = reads[index];
     if (!key) return writtenOf(result);
@@ -101,15 +114,20 @@ function replacement(old: JsonResult, value: Buffer | null, { ttl, keepTtl }: Up
   };
 }
 
-function encode(item: TransactionItem): string {
+function encode(item: TransactionItem, returnCurrent = false): string {
+  if (item.op === "check_lock") {
+    const { op, key, token } = item;
+    return toJson({ op, key_base64: keyBytes(key).toString("base64"), token });
+  }
+  const return_current = (returnCurrent && item.op !== "get") || undefined;
   if (item.op === "put") {
     const { attributes, ...rest } = item;
-    return new Mutation(rest).json({ op: "put", attributes });
+    return new Mutation(rest).json({ op: "put", attributes, return_current });
   }
   // Like a delete, these have at most a key and conditions. The node refuses conditions on a get.
   const write =
     item.op === "get" || item.op === "check" ? { ...item, op: "delete" as const } : item;
-  return new Mutation(write).json({ op: item.op });
+  return new Mutation(write).json({ op: item.op, return_current });
 }
 
 function send(scope: Scope, items: string[], writes: boolean, options: CallOptions) {

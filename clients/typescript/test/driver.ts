@@ -16,6 +16,7 @@ interface Command extends Partial<
   Record<Text | Setting, string> & Record<Count, number> & Record<Flag, boolean>
 > {
   op: string;
+  return_current?: boolean;
   name: string;
   path: string;
   items: Command[];
@@ -59,6 +60,12 @@ function showError(error: unknown) {
       in_doubt: error.inDoubt,
       message: error.message,
       failed_items: error.failedItems,
+      current_values: Object.fromEntries(
+        Array.from(error.currentValues, ([at, it]) => [
+          at,
+          { ...it, value: it.value.toString("base64") },
+        ]),
+      ),
     },
   };
 }
@@ -156,7 +163,15 @@ async function run(command: Command): Promise<unknown> {
       return results.map((result, index) => showResult(result, command.items[index]?.op));
     }
     case "transact": {
-      const results = await db.transact(command.items.map(itemOf), options);
+      const items = command.items.map((it) =>
+        it.op === "check_lock"
+          ? { op: "check_lock" as const, key: required(decode(it.key)), token: required(it.token) }
+          : itemOf(it),
+      );
+      const results = await db.transact(items, {
+        ...options,
+        returnCurrent: command.return_current,
+      });
       return results.map((value, index) =>
         showResult({ status: "fulfilled", value }, command.items[index]?.op),
       );

@@ -23,7 +23,7 @@ from .errors import (
     Unavailable,
 )
 from .merging import AsyncMap, AsyncSet, Map, Set
-from .results import Entry, Event, Written
+from .results import Current, Entry, Event, Written
 
 __version__ = "0.1.3"
 
@@ -38,6 +38,7 @@ __all__ = [
     "BatchError",
     "Client",
     "ConditionFailed",
+    "Current",
     "DunlinError",
     "Entry",
     "Event",

@@ -3,8 +3,11 @@
 from __future__ import annotations
 
 import re
+from binascii import a2b_base64
 from collections.abc import Mapping, Sequence
 from typing import Any
+
+from .results import Current
 
 
 class DunlinError(Exception):
@@ -17,6 +20,8 @@ class DunlinError(Exception):
     """Whether the name no longer refers to the keyspace with which the call began."""
     failed_items: Sequence[int] = ()
     """The positions of the items that have kept a transaction from committing."""
+    current_values: Mapping[int, Current] = {}
+    """With `return_current`, the value of each of those whose condition has failed."""
     _is_permanent: bool = False
     """Whether TLS handshakes have failed, so that waiting is of no use."""
     _problem: Mapping[str, Any] = {}
@@ -157,6 +162,9 @@ def error_in(problem: Mapping[str, Any]) -> DunlinError:
     error = error_of(problem["code"], problem.get("detail", ""), problem.get("status"))
     error._problem = problem
     error.failed_items = [it["index"] for it in problem.get("failed", ())]
+    error.current_values = {
+        it["index"]: _current(it["current"]) for it in problem.get("failed", ()) if "current" in it
+    }
     error.keyspace_changed = problem.get("keyspace_changed") is True
     if isinstance(error, OutcomeUnknown):
         error.operation_id = problem.get("operation_id")
@@ -164,6 +172,11 @@ def error_in(problem: Mapping[str, Any]) -> DunlinError:
         error.refused_with = problem.get("refused_with", sentence and sentence[1])
         error.keyspace_changed |= error.refused_with == "UNKNOWN_KEYSPACE"
     return error
+
+
+def _current(fields: Mapping[str, str]) -> Current:
+    value = fields["value"].encode() if "value" in fields else a2b_base64(fields["value_base64"])
+    return Current(value, fields["version"])
 
 
 def invalid(detail: str) -> DunlinError:

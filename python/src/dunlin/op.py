@@ -62,8 +62,13 @@ def get(key: Key) -> Item:
 
 
 def check(key: Key, **conditions: Unpack[Conditions]) -> Item:
-    """Makes a transaction depend on a key that it does not change. The result has its version."""
+    """Has conditions on a key that a transaction does not change. The result has its version."""
     return Item("check", forms.checked_key(key), None, _conditions(conditions, Conditions), True)
+
+
+def check_lock(name: Key, token: str) -> Item:
+    """Lets a transaction commit only if a lock is still held under this fencing token."""
+    return Item("check_lock", forms.checked_key(name), None, {"token": token}, True)
 
 
 def put(

@@ -25,6 +25,14 @@ class Entry:
         return self.value.decode()
 
 
+@dataclass(slots=True)
+class Current:
+    """The value that has made a condition of a transaction fail."""
+
+    value: bytes
+    version: str
+
+
 @dataclass
 class Written:
     """A write of a batch that has succeeded."""

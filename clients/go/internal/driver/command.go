@@ -37,6 +37,8 @@ type command struct {
 	IfPresent    bool            `json:"if_present"`
 	KeepTTL      bool            `json:"keep_ttl"`
 	KeysOnly     bool            `json:"keys_only"`
+
+	ReturnCurrent bool `json:"return_current"`
 }
 
 func (c command) by() int64 {
@@ -88,6 +90,8 @@ func (c command) op() dunlin.Op {
 		return dunlin.DeleteOp(key, c.options()...)
 	case "check":
 		return dunlin.CheckOp(key, c.options()...)
+	case "check_lock":
+		return dunlin.CheckLockOp(key, c.Token)
 	case "incr":
 		return dunlin.IncrOp(key, c.by(), c.options()...)
 	}
@@ -100,9 +104,13 @@ func answer(result any, err error) object {
 	}
 	e := &dunlin.Error{Code: "LOCAL"}
 	errors.As(err, &e)
+	current := map[int]object{}
+	for at, it := range e.CurrentValues {
+		current[at] = object{"value": it.Value, "version": it.Version}
+	}
 	return object{"error": object{
 		"code": e.Code, "in_doubt": e.InDoubt, "message": err.Error(),
-		"failed_items": e.FailedItems,
+		"failed_items": e.FailedItems, "current_values": current,
 	}}
 }
 
@@ -136,7 +144,11 @@ func sum(s dunlin.Sum, err error) (any, error) {
 
 func (c command) ops() (ops []dunlin.Op) {
 	for _, item := range c.Items {
-		ops = append(ops, item.op())
+		op := item.op()
+		if c.ReturnCurrent && item.Op != "get" && item.Op != "check_lock" {
+			op = op.ReturnCurrent()
+		}
+		ops = append(ops, op)
 	}
 	return ops
 }

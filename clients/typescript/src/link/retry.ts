@@ -1,6 +1,7 @@
 // The retry table of docs/reference/clients.md, without I/O.
 
-import { DunlinError } from "../errors.js";
+import { entryOf, type JsonEntry } from "../encoding.js";
+import { type Current, DunlinError } from "../errors.js";
 
 /** An error as a node sends it. */
 export interface Problem {
@@ -10,7 +11,7 @@ export interface Problem {
   in_doubt?: boolean;
   settled?: boolean;
   retry?: string;
-  failed?: { index: number }[];
+  failed?: { index: number; current?: JsonEntry }[];
 }
 
 type Step = "same" | "new" | "fail";
@@ -84,7 +85,14 @@ export class Failure extends DunlinError {
       hopeless: code === "UNAVAILABLE",
       avoid: status >= 500,
     });
-    if (Array.isArray(failed)) failure.failedItems = failed.map((it) => it.index);
+    if (Array.isArray(failed)) {
+      failure.failedItems = failed.map((it) => it.index);
+      const values = new Map<number, Current>();
+      for (const { index, current } of failed) {
+        if (current) values.set(index, { value: entryOf(current).value, version: current.version });
+      }
+      failure.currentValues = values;
+    }
     return failure;
   }
 }

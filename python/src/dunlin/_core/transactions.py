@@ -19,13 +19,17 @@ from .scope import JSON, Scope
 from .trial import Trial
 
 
-async def _send(scope: Scope, items: list[Item], op_id: str | None = None) -> list[dict[str, Any]]:
+async def _send(
+    scope: Scope, items: list[Item], op_id: str | None = None, return_current: bool = False
+) -> list[dict[str, Any]]:
     sent = []
     for item in items:
         if not isinstance(item, Item):
             raise TypeError(f"items come from dunlin.op, not {type(item).__name__}")
         exact = {"exact_attributes": attributes.to_json(item.headers)} if item.headers else {}
         sent.append({"op": item.op, **exact, **item.json()})
+        if return_current and item.op not in ("get", "check_lock"):
+            sent[-1]["return_current"] = True
     request = scope.request("POST", ":transact", None)
     request.headers, request.body = JSON, json.dumps({"items": sent}).encode()
     request.is_whole = lambda answer: (
@@ -41,15 +45,21 @@ async def _send(scope: Scope, items: list[Item], op_id: str | None = None) -> li
 
 
 async def transact(
-    scope: Scope, items: Iterable[Item], *, idempotency_key: str | None = None
+    scope: Scope,
+    items: Iterable[Item],
+    *,
+    idempotency_key: str | None = None,
+    return_current: bool = False,
 ) -> list[Entry | Written | None]:
     """Applies up to 100 `dunlin.op` items on different keys atomically, and returns their results.
 
-    If any item fails, nothing changes, and the error has their positions in `failed_items`.
+    If any item fails, nothing changes, and the error has their positions in `failed_items`. With
+    `return_current`, it also has their `current_values`.
     """
     items = list(items)
     results: list[Entry | Written | None] = []
-    for item, it in zip(items, await _send(scope, items, idempotency_key), strict=True):
+    replies = await _send(scope, items, idempotency_key, return_current)
+    for item, it in zip(items, replies, strict=True):
         if item.op == "get":
             results.append(forms.entry_in(item.key, it) if it["status"] == 200 else None)
         else:

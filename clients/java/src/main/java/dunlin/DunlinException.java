@@ -2,6 +2,7 @@ package dunlin;
 
 import java.util.Arrays;
 import java.util.List;
+import java.util.Map;
 
 /** A failed call. Check {@link #inDoubt} before you repeat a write. */
 public final class DunlinException extends RuntimeException {
@@ -9,6 +10,7 @@ public final class DunlinException extends RuntimeException {
 
   private final String code;
   private final int[] failedItems;
+  transient Map<Integer, Current> currentValues;
 
   DunlinException(String code, String detail, Throwable cause, int... failedItems) {
     super(detail + " [" + code + "]", cause);
@@ -28,6 +30,11 @@ public final class DunlinException extends RuntimeException {
   /** Returns the positions of the items that have kept a transaction from committing. */
   public List<Integer> failedItems() {
     return Arrays.stream(failedItems).boxed().toList();
+  }
+
+  /** Returns, by position, the value of each {@link Op#returnCurrent} whose condition failed. */
+  public Map<Integer, Current> currentValues() {
+    return currentValues == null ? Map.of() : Map.copyOf(currentValues);
   }
 
   /** Returns whether the write may have been applied, or may be applied later. */

@@ -4,6 +4,8 @@ import java.net.ConnectException;
 import java.net.http.HttpConnectTimeoutException;
 import java.net.http.HttpTimeoutException;
 import java.security.cert.CertificateException;
+import java.util.HashMap;
+import java.util.Map;
 import javax.net.ssl.SSLException;
 import javax.net.ssl.SSLHandshakeException;
 
@@ -34,6 +36,7 @@ final class Failure extends Exception {
   boolean responded;
 
   private int[] failedItems = {};
+  private final transient Map<Integer, Current> currentValues = new HashMap<>();
 
   /** Later calls should start at another node. */
   boolean unhealthy;
@@ -120,6 +123,11 @@ final class Failure extends Exception {
       failure.failedItems = new int[failed.size()];
       for (int i = 0; i < failed.size(); i++) {
         failure.failedItems[i] = (int) failed.get(i).number("index");
+        if (failed.get(i).has("current")) {
+          Json current = failed.get(i).object("current");
+          failure.currentValues.put(
+              failure.failedItems[i], new Current(current.bytes("value"), current.text("version")));
+        }
       }
     }
     failure.responded = true;
@@ -143,6 +151,7 @@ final class Failure extends Exception {
 
   DunlinException toException(boolean callInDoubt) {
     var error = new DunlinException(code, getMessage(), getCause(), failedItems);
+    error.currentValues = currentValues;
     String detail = "the write may have been applied, so a new call could apply it twice: ";
     return callInDoubt
         ? new DunlinException("OUTCOME_UNKNOWN", detail + getMessage(), error)

@@ -82,6 +82,10 @@ record Json(JsonObject fields) {
     }
   }
 
+  Json object(String name) throws Failure {
+    return of(fields.get(name));
+  }
+
   List<Json> list(String name) throws Failure {
     if (!(fields.get(name) instanceof JsonArray array)) {
       throw Failure.foreign("no " + name);

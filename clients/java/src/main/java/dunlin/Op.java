@@ -35,6 +35,14 @@ public final class Op {
     }
   }
 
+  private Op(Op other) {
+    name = other.name;
+    key = other.key;
+    value = other.value;
+    options = new Json(other.options.fields().deepCopy());
+    superseded = other.superseded;
+  }
+
   private static Set<String> conditionsAnd(String... others) {
     var conditions = Stream.of("if_version", "if_value_base64", "if_absent", "if_present");
     return Stream.concat(conditions, Stream.of(others)).collect(Collectors.toSet());
@@ -45,9 +53,16 @@ public final class Op {
     return new Op("get", key, null, Set.of());
   }
 
-  /** Makes a transaction depend on a key that it does not change. The result has its version. */
+  /** Has conditions on a key that a transaction does not change. The result has its version. */
   public static Op check(Bytes key, Option... conditions) {
     return new Op("check", key, null, conditionsAnd(), conditions);
+  }
+
+  /** Lets a transaction commit only if a lock is still held under this {@link Lock#token}. */
+  public static Op checkLock(String name, String token) {
+    var op = new Op("check_lock", Bytes.of(name), null, Set.of());
+    op.options.fields().addProperty("token", Objects.requireNonNull(token, "token"));
+    return op;
   }
 
   /** Stores a value. */
@@ -83,6 +98,16 @@ public final class Op {
     if (!op.options.has("ttl")) {
       throw DunlinException.invalid("expire needs Option.ttl or Option.noTtl");
     }
+    return op;
+  }
+
+  /**
+   * Returns this item with a request for the key's value, should its condition fail in a
+   * transaction: see {@link DunlinException#currentValues}.
+   */
+  public Op returnCurrent() {
+    var op = new Op(this);
+    op.options.fields().addProperty("return_current", true);
     return op;
   }
 

@@ -1,5 +1,7 @@
 package dunlin.conformance;
 
+import static java.nio.charset.StandardCharsets.UTF_8;
+
 import com.google.gson.JsonElement;
 import com.google.gson.JsonObject;
 import dunlin.Bytes;
@@ -103,6 +105,7 @@ record Command(JsonObject json) {
       case "put" -> Op.put(bytes("key"), bytes("value"), options());
       case "delete" -> Op.delete(bytes("key"), options());
       case "check" -> Op.check(bytes("key"), options());
+      case "check_lock" -> Op.checkLock(new String(bytes("key").toArray(), UTF_8), text("token"));
       case "incr" -> Op.increment(bytes("key"), number("by", 1), options());
       default -> throw new IllegalArgumentException(text("op"));
     };

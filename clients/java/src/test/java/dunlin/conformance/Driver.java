@@ -17,6 +17,7 @@ import dunlin.Level;
 import dunlin.Lock;
 import dunlin.MergingMap;
 import dunlin.MergingSet;
+import dunlin.Op;
 import dunlin.Option;
 import dunlin.Result;
 import dunlin.Session;
@@ -83,6 +84,11 @@ public final class Driver {
     try {
       return Collections.singletonMap("ok", action.call());
     } catch (DunlinException e) {
+      Map<Integer, Object> current = new HashMap<>();
+      e.currentValues()
+          .forEach(
+              (at, it) ->
+                  current.put(at, Map.of("value", base64(it.value()), "version", it.version())));
       return Map.of(
           "error",
           Map.of(
@@ -93,7 +99,9 @@ public final class Driver {
               "message",
               e.getMessage(),
               "failed_items",
-              e.failedItems()));
+              e.failedItems(),
+              "current_values",
+              current));
     }
   }
 
@@ -136,8 +144,8 @@ public final class Driver {
       case "get" -> db.get(key).map(Driver::entry).orElse(null);
       case "put" -> db.put(key, command.bytes("value"), options);
       case "incr" -> sum(db.increment(key, command.number("by", 1), options));
-      case "batch" -> batch(db, command.items().toList(), false);
-      case "transact" -> batch(db, command.items().toList(), true);
+      case "batch" -> batch(db, command, false);
+      case "transact" -> batch(db, command, true);
       case "scan" -> db.scan(command.scan()).map(Driver::entry).toList();
       case "upload" -> {
         try (InputStream in = Files.newInputStream(Path.of(command.text("path")))) {
@@ -212,8 +220,13 @@ public final class Driver {
         options);
   }
 
-  private static Object batch(Keyspace db, List<Command> items, boolean atomic) throws Exception {
-    var ops = items.stream().map(Command::op).toList();
+  private static Object batch(Keyspace db, Command command, boolean atomic) throws Exception {
+    List<Command> items = command.items().toList();
+    List<Op> ops = new ArrayList<>();
+    for (Command item : items) {
+      boolean hasValue = !List.of("get", "check_lock").contains(item.text("op"));
+      ops.add(hasValue && command.flag("return_current") ? item.op().returnCurrent() : item.op());
+    }
     List<Object> answers = new ArrayList<>();
     for (Result result : atomic ? db.transact(ops) : db.batch(ops)) {
       String op = items.get(answers.size()).text("op");
