@@ -23,7 +23,7 @@ pub const MAX_BYTES: usize = 1 << 20;
 /// What each item counts besides its key and values, so that the decision fits into one value.
 pub const ITEM_BYTES: usize = 160;
 
-/// The attribute with the fencing token of a lock that was renewed. Until then, that is its version.
+/// The attribute with the fencing token of a renewed lock. Until then, that is its version.
 pub const LOCK_TOKEN: &str = "lock-token";
 
 pub(crate) const MARKER: [Condition; 3] =

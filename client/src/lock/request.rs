@@ -32,8 +32,8 @@ impl Client {
         LockRequest::new(self, key_named(name))
     }
 
-    /// Creates an item of a [transaction](Self::transact) that fails unless the lock of this name is
-    /// still held under this [fencing token](Lock::token). It needs cluster version 5.
+    /// Creates an item of a [transaction](Self::transact) that fails unless the lock of this name
+    /// is still held under this [fencing token](Lock::token). It needs cluster version 5.
     pub fn check_lock(&self, name: impl IntoBytes, token: Stamp) -> Check {
         match name.into_bytes() {
             Ok(name) => self.check(key_of(&name)).if_token(token),

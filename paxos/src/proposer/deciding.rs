@@ -487,7 +487,7 @@ fn shown_to(step: &TransactionStep, record: &RecordView) -> RecordView {
         step,
         TransactionStep::Claim {
             wants_value: true,
-            deletes: false
+            ..
         } | TransactionStep::Decide { .. }
     );
     RecordView {

@@ -219,3 +219,37 @@ fn an_append_with_contradictory_conditions_fails() {
         Ok(())
     });
 }
+
+#[test]
+fn full_disks_take_transactions_that_only_delete() {
+    Cluster::new(3).steady().seeds(0..1).run(async |net| {
+        let db = net.client().await?;
+        for key in ["a", "b", "c"] {
+            db.put(key, key).await?;
+        }
+        for node in 1..=3 {
+            net.inject(Fault::full_disk(node).lasting(60 * SECOND));
+        }
+        while db
+            .put("filler", vec![0; 50_000])
+            .timeout(SECOND)
+            .await
+            .is_ok()
+        {}
+        let refused = db
+            .transact([db.delete("a"), db.put("b", "2")])
+            .timeout(SECOND);
+        assert!(
+            !refused
+                .await
+                .expect_err("it stores a value")
+                .error
+                .is_indefinite()
+        );
+        let deletes = [db.delete("a").if_value("a"), db.delete("b")];
+        let results = db.transact(deletes).and(db.get("c")).await?;
+        assert_eq!(results[2].found.as_ref().expect("it is there").value, "c");
+        assert_eq!(db.scan().prefix("a").count_keys().await?, 0);
+        Ok(())
+    });
+}

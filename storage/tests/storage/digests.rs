@@ -463,7 +463,7 @@ fn digests_of_an_earlier_version_are_made_anew() {
 fn a_newer_digest_file_is_no_damage() {
     let (disk, name) = filled();
     let mut contents = load_blob(&disk, &name).expect("loads").expect("there");
-    contents[8] = 6;
+    contents[8] = 7;
     store_blob(&disk, &name, &contents).expect("stores");
     let refused = Engine::open(Arc::new(disk), TINY)
         .err()
@@ -472,8 +472,8 @@ fn a_newer_digest_file_is_no_damage() {
         matches!(
             refused,
             OpenError::Version {
-                found: 6,
-                known: 5,
+                found: 7,
+                known: 6,
                 ..
             }
         ),

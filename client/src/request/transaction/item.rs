@@ -126,6 +126,10 @@ impl TransactionItem {
         }
     }
 
+    pub(super) fn only_reads(&self) -> bool {
+        self.mutation.is_none() && self.conditions.is_empty() && self.options.are_default()
+    }
+
     /// Whether it has a condition of its own.
     #[doc(hidden)]
     pub fn has_condition(&self) -> bool {

@@ -72,7 +72,7 @@ impl Client {
     }
 
     /// Returns the results of the transaction with [this id](Transact::op_id), or `None` if it has
-    /// not committed. It then never will.
+    /// not committed. It then never will. It knows nothing of single writes.
     ///
     /// # Errors
     /// Fails with `OP_EXPIRED` after two minutes.
@@ -134,7 +134,7 @@ impl Transact {
     }
 
     /// Sets an id from [`Client::draw_op_id`]. For two minutes, sending the transaction again with
-    /// it returns the first results, and applies nothing twice.
+    /// it returns the first results, and applies nothing twice. One with only gets ignores its id.
     pub fn op_id(mut self, op_id: OpId) -> Self {
         self.op_id = op_id;
         self
@@ -165,7 +165,7 @@ impl Transact {
     }
 
     /// Leaves the keys claimed, so that they do not change until a second transaction with the same
-    /// [id](Self::op_id) follows, within a second. Its conditions must check what this one has read.
+    /// [id](Self::op_id) follows, within a second. Its conditions must check what was read.
     #[doc(hidden)]
     pub fn stay_claimed(mut self) -> Self {
         self.items
@@ -188,7 +188,11 @@ impl Transact {
         self
     }
 
-    async fn run(self) -> Result<Vec<ItemOutcome>, Error> {
+    async fn run(mut self) -> Result<Vec<ItemOutcome>, Error> {
+        if self.items.iter().all(TransactionItem::only_reads) {
+            // Otherwise a reader could use up the id of a writer.
+            (self.op_id, self.draft.write_id) = (OpId::ZERO, None);
+        }
         let (client, deadline) = (&self.draft.client, end_of(self.draft.timeout));
         let left = || deadline.saturating_duration_since(Instant::now());
         let (version, what) = if self.items.iter().all(|it| it.options.are_default()) {
@@ -222,7 +226,7 @@ impl Transact {
                 transaction::payload(&action).map_or(0, |it| it.len()),
             )
             .map_err(Error::of)?;
-            if items.iter().all(Item::only_reads)
+            if self.items.iter().all(TransactionItem::only_reads)
                 && let Some(read) = self.read(deadline).await?
             {
                 return Ok(read);

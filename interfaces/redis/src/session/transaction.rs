@@ -227,6 +227,11 @@ impl Session {
         self.check(needed.unwrap_or(Right::Read))?;
         self.refresh_target().await?;
         let watched = self.watched()?;
+        let is_script = |it: &(&Command, _)| matches!(it.0.form, Form::Local(Local::Script));
+        if !watched.is_empty() && requests.iter().any(is_script) {
+            // These run before the steps, and so before a watch could stop them.
+            self.run_steps(Steps::new(), watched.clone(), lease).await?;
+        }
         let mut steps = Steps::new();
         let mut sources = Vec::with_capacity(requests.len());
         for (command, words) in requests {
@@ -240,16 +245,7 @@ impl Session {
             };
             sources.push(source.unwrap_or_else(Source::Known));
         }
-        let mut keys = steps.iter().map(|it| &it.0).chain(watched.keys());
-        let has_several = keys.next().is_some_and(|first| keys.any(|it| it != first));
-        let is_atomic = has_several && !(self.config.splits && watched.is_empty())
-            || steps.iter().any(|(key, step)| step.keys(key).len() > 1);
-        let of_steps = if is_atomic {
-            self.run_atomically(steps, watched, lease).await?
-        } else {
-            self.run_by_key(steps, watched, lease).await?
-        };
-        let mut of_steps = of_steps.into_iter();
+        let mut of_steps = self.run_steps(steps, watched, lease).await?.into_iter();
         let mut replies = Vec::with_capacity(sources.len());
         let began = tokio::time::Instant::now();
         for source in sources {
@@ -265,6 +261,23 @@ impl Session {
             replies.push(reply.unwrap_or_else(|error| error));
         }
         Ok(Reply::Array(replies))
+    }
+
+    async fn run_steps(
+        &mut self,
+        steps: Steps,
+        watched: Watched,
+        lease: &mut Lease,
+    ) -> Result<Vec<Reply>, Reply> {
+        let mut keys = steps.iter().map(|it| &it.0).chain(watched.keys());
+        let has_several = keys.next().is_some_and(|first| keys.any(|it| it != first));
+        let is_atomic = has_several && !(self.config.splits && watched.is_empty())
+            || steps.iter().any(|(key, step)| step.keys(key).len() > 1);
+        if is_atomic {
+            boxed(self.run_atomically(steps, watched, lease)).await
+        } else {
+            boxed(self.run_by_key(steps, watched, lease)).await
+        }
     }
 
     /// Like [`run_atomically`](Self::run_atomically), with a transaction for each key. A watched

@@ -6,6 +6,7 @@
 
 use std::time::Duration;
 
+use bytes::Bytes;
 use dunlin_client::{Error, OpId, Status, boxed, join_all};
 use dunlin_protocol::Version;
 use tokio::time::{Instant, sleep, timeout_at};
@@ -74,14 +75,10 @@ impl Transaction {
         let mut attempts = Attempts::new(self, target, may_write || has_claims);
         let (mut loser, mut conflicts) = (None, 0);
         while Instant::now() < deadline {
-            if conflicts >= OPTIMISTIC_ATTEMPTS
-                && writes
-                && may_write
-                && has_claims
-                && attempts.may_claim
-            {
+            let is_pessimistic =
+                conflicts >= OPTIMISTIC_ATTEMPTS && writes && may_write && has_claims;
+            if is_pessimistic && attempts.may_claim && attempts.claimed_keys().next().is_some() {
                 attempts.reading = Reading::Claimed(target.client.draw_op_id());
-                attempts.dependencies.fill(Dependency::Version);
             }
             conflicts += 1;
             let (began, mut own) = (Instant::now(), Lease::default());
@@ -148,9 +145,36 @@ impl<'a> Attempts<'a> {
         }
     }
 
+    /// The keys that are read in a transaction, if any are.
+    fn claimed_keys(&self) -> impl Iterator<Item = &Bytes> {
+        let keys = self.transaction.keys.iter().zip(&self.dependencies);
+        keys.filter_map(|(key, it)| (*it == Dependency::Version).then_some(key))
+    }
+
     /// Returns `None` if it has changed nothing, and needs another attempt.
     async fn next(&mut self, lease: &mut Lease) -> Result<Option<Reply>, Error> {
         let reading = std::mem::replace(&mut self.reading, Reading::Separate);
+        let ended = self.attempt(reading, lease).await;
+        if let (Reading::Claimed(id), Err(error)) = (reading, &ended)
+            && !error.is_indefinite()
+            && !matches!(error, Error::Precondition { .. })
+        {
+            // It may have failed before its commit, which would have released the keys.
+            let client = &self.target.client;
+            let checks = Vec::from_iter(
+                self.claimed_keys()
+                    .map(|it| client.check(it.clone()).if_absent()),
+            );
+            _ = client.transact(checks).op_id(id).timeout(BRIEF).await;
+        }
+        ended
+    }
+
+    async fn attempt(
+        &mut self,
+        reading: Reading,
+        lease: &mut Lease,
+    ) -> Result<Option<Reply>, Error> {
         let read = match self.read(reading).await {
             Err(error)
                 if reading != Reading::Separate && error.status() == Status::ValueTooLarge =>
@@ -172,14 +196,23 @@ impl<'a> Attempts<'a> {
             .transaction
             .apply(&mut snapshots, target, lease)
             .await?;
-        if let Reading::Claimed(id) = reading {
-            return self.commit(snapshots, reply, id).await;
-        }
+        let id = match reading {
+            Reading::Claimed(id) => id,
+            _ => OpId::ZERO,
+        };
         if snapshots
             .iter()
             .any(|it| it.state.change != Change::Nothing)
         {
-            return self.commit(snapshots, reply, OpId::ZERO).await;
+            return self.commit(snapshots, reply, id).await;
+        }
+        if !id.is_zero() {
+            let read = keys.iter().zip(snapshots).zip(&self.dependencies);
+            let read = read.filter(|(_, it)| it.needs_read());
+            let checks =
+                Vec::from_iter(read.map(|((key, snapshot), it)| it.item(key, snapshot, target)));
+            target.client.transact(checks).op_id(id).await?;
+            return Ok(Some(reply));
         }
         if reading == Reading::Separate && reply != Reply::NullArray {
             let again = Vec::from_iter(seen.iter().map(|it| boxed(Revision::read(it.0, target))));
@@ -239,23 +272,24 @@ impl<'a> Attempts<'a> {
     /// Returns a snapshot of each key, and the revisions of those that were read.
     async fn read(&self, reading: Reading) -> Result<Vec<(Snapshot, Option<Revision>)>, Error> {
         let (keys, target) = (&self.transaction.keys, &self.target);
+        let mut together = Vec::new();
         if let Reading::Together | Reading::Claimed(_) = reading {
-            let gets = Vec::from_iter(keys.iter().map(|it| target.client.get(it.clone())));
-            let mut all = Vec::new();
+            let gets = Vec::from_iter(self.claimed_keys().map(|it| target.client.get(it.clone())));
             let mut request = target.client.transact(gets);
             if let Reading::Claimed(id) = reading {
                 request = request.op_id(id).stay_claimed();
             }
-            for result in request.await? {
-                let snapshot = Snapshot::of(result.found, target)?;
-                let revision = snapshot.revision(result.version, target);
-                all.push((snapshot, Some(revision)));
-            }
-            return Ok(all);
+            together = request.await?;
         }
-        let mut reads = Vec::new();
+        let (mut reads, mut together) = (Vec::new(), together.into_iter());
         for (key, dependency) in keys.iter().zip(&self.dependencies) {
+            let known = (*dependency == Dependency::Version).then(|| together.next());
             reads.push(boxed(async move {
+                if let Some(result) = known.flatten() {
+                    let snapshot = Snapshot::of(result.found, target)?;
+                    let revision = snapshot.revision(result.version, target);
+                    return Ok((snapshot, Some(revision)));
+                }
                 if !dependency.needs_read() || reading == Reading::Skipped {
                     return Ok((Snapshot::default(), None));
                 }

@@ -149,11 +149,13 @@ fn bare_writes_do_not_starve_a_transaction() {
             (1, "EXPIRE n 99"),
             (0, "GETSET n 0"),
             (1, "GETSET n 0"),
+            (1, "GETSET n 0\nSET large 1"),
         ] {
             let write = |_| {
                 let mut redis = services[node].connect(&client);
                 boxed(async move { while ask(&mut redis, "INCR n").await.starts_with(':') {} })
             };
+            client.put("large", vec![0; 300_000]).await?;
             let mut redis = services[0].connect(&client);
             let lines = [&*format!("MULTI\n{command}\nSET other 1\nEXEC"); 3].join("\n");
             let replies = tokio::select! {

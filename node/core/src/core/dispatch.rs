@@ -247,8 +247,8 @@ mod tests {
             last = number;
         }
         assert_eq!(RequestId::UNHEEDED.owner(), Owner::Nobody);
-        // All tags are in use.
-        assert_eq!(RequestId(u64::MAX).owner(), Owner::Transaction);
+        // A peer may name a tag that is not in use.
+        assert_eq!(RequestId(u64::MAX).owner(), Owner::Nobody);
     }
 
     #[test]

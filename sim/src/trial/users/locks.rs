@@ -9,6 +9,7 @@ use dunlin_protocol::Tick;
 
 use super::remote_locks::{RemoteHolder, Requests};
 use crate::random::Random;
+use crate::trial::invariant::Invariant;
 use crate::trial::journal::Journal;
 use crate::trial::journal::facts::Grant;
 use crate::trial::part::Part;
@@ -81,6 +82,7 @@ impl Lockers {
                 tokio::time::timeout(limit, self.acquire(number, max_wait)).await
             {
                 tokio::time::sleep(random.exponential(LEASE / 2).min(LEASE * 2)).await;
+                Box::pin(self.fence(number, &lock)).await;
                 if let Some(lock) = Rc::into_inner(lock).filter(|_| random.chance(0.5)) {
                     // If this fails, the lease expires.
                     let _ = lock.release().await;
@@ -95,6 +97,21 @@ impl Lockers {
         self.journal
             .insist("take the lock", async || self.acquire(0, LEASE * 5).await)
             .await;
+    }
+
+    /// Checks that no transaction commits under a lock that is known to have a successor.
+    async fn fence(&self, number: usize, lock: &Lock) {
+        let (journal, token) = (&self.journal, lock.token());
+        if !journal.plan.parts.has(Part::Transactions) {
+            return;
+        }
+        let latest = journal.key(self.key).grants.iter().map(|it| it.token).max();
+        let ended = self.client(number).transact([lock.check()]).await;
+        // After a loss of writes, the earlier claim may be back.
+        if ended.is_ok() && latest > Some(token) && journal.key(self.key).losses.is_empty() {
+            let what = format!("the lock {token} passes its check after {latest:?} was granted");
+            journal.fail(Invariant::LocksExclude.broken(what));
+        }
     }
 
     async fn acquire(&self, number: usize, max_wait: Duration) -> crate::Result<Rc<Lock>> {

@@ -168,6 +168,7 @@ impl Bank {
                     (2, &[deposit, Does::Get, deposit]),
                     (2, &[Does::Set(None), deposit]),
                     (1, &[Does::RequireAbsent, Does::Set(Some(amount))]),
+                    (1, &[Does::Set(None), Does::Get, Does::Set(None)]),
                     (3, &[Does::Get; ACCOUNTS]),
                     (3, &[Does::Get]),
                     (1, &[deposit]),
@@ -175,7 +176,7 @@ impl Bank {
                 .to_vec();
             let request = keys.into_iter().zip(does).collect();
             _ = self
-                .ask(group, request, random.between(0, 7) as usize)
+                .ask(group, request, random.between(0, 9) as usize)
                 .await;
             // All tellers mostly wake at the same moments, so that they compete.
             let wait = 500 - self.journal.net.elapsed().as_millis() as u64 % 500;
@@ -184,7 +185,7 @@ impl Bank {
         }
     }
 
-    /// Sends a request in one of eight manners, and notes its outcome.
+    /// Sends a request in one of ten manners, and notes its outcome.
     async fn ask(&self, group: usize, request: Request, manner: usize) -> Result<(), Error> {
         let (journal, name) = (&self.journal, self.name_of(group));
         let invoked_at = journal.stamp().0;
@@ -215,7 +216,7 @@ impl Bank {
                 Does::Add(by) => client.increment(name(key), by).at_least(0).into(),
                 Does::Set(Some(value)) => client.put(name(key), value.to_string()).into(),
                 Does::Set(None) => client.delete(name(key)).into(),
-                Does::RequireAbsent => client.check(name(key)).if_absent().into(),
+                Does::RequireAbsent => client.check(name(key)).if_absent().return_current().into(),
             }
         };
         let transact = client
@@ -242,6 +243,15 @@ impl Bank {
             // The query races with the transaction.
             (_, 1) => transact.timeout(Duration::from_millis(30)).settle().await?,
             (_, 2) => transact.settle().await?,
+            // It claims its keys in a request of its own, as Redis does after conflicts.
+            (_, 4) if !only_reads(request) => {
+                let (id, gets) = (
+                    client.draw_op_id(),
+                    request.iter().map(|it| client.get(name(it.0))),
+                );
+                _ = client.transact(gets).op_id(id).stay_claimed().await;
+                transact.op_id(id).await?
+            }
             _ => transact.await?,
         };
         Ok(results

@@ -163,12 +163,12 @@ impl Requests {
     }
 
     pub(super) fn call(&self, request: RegisterRequest, deadline: Millis) -> RegisterCall {
-        let proposes = matches!(
-            request,
-            RegisterRequest::Accept { .. } | RegisterRequest::Fast { .. }
-        );
+        // Other writes of the key must not use the reserve.
+        let deletes = self.deleting > 0
+            && matches!(&request, RegisterRequest::Accept { record, .. } | RegisterRequest::Fast { record, .. }
+                if record.head().is_claimed() || Key::is_bookkeeping(self.key.as_bytes()));
         RegisterCall {
-            deletes: self.deleting > 0 && proposes,
+            deletes,
             keyspace: self.keyspace,
             partition: self.partition,
             key: self.key.clone(),

@@ -47,7 +47,7 @@ impl Watchers {
         watched.changed[at] = watched.last;
         for (len, prefixes) in watched.waiting.range(..=key.len()) {
             for (is_exact, id) in prefixes.get(&key[..*len]).into_iter().flatten() {
-                if !is_exact || *len == key.len() {
+                if (!is_exact || *len == key.len()) && !Key::is_hidden(key, &key[..*len]) {
                     self.woken.entry(*id).or_default().insert(unit.partition);
                 }
             }
