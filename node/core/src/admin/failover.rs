@@ -172,7 +172,7 @@ fn warnings(topology: &Topology, keyspace: &Keyspace, region: &str) -> Vec<Strin
         members_of(topology, region, |it| it.is_leaving || is_replaced(it.id)).into_iter();
     levels
         .chain(leaving.map(|node| {
-            format!("Node {node} is leaving, so a restore may export nothing from it. If only leaving nodes may have a write at a quorum, they stay, and need another `dunlin node leave` after the restore")
+            format!("Node {node} is leaving, so a restore may export nothing from it. If only leaving nodes may have a write at a quorum, they stay, and need another `dunlin node leave` after the restore's export")
         }))
         .collect()
 }

@@ -84,7 +84,7 @@ pub(super) async fn run(
         }
         if !task.without_node.is_empty() {
             say(&format!(
-                "warning: nothing was exported from the nodes {:?}",
+                "warning: nothing was exported from the nodes {:?}. The restore waits for them too: remove any that is permanently lost with `dunlin node leave`",
                 task.without_node
             ));
         }

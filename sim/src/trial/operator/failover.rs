@@ -112,16 +112,18 @@ impl Operator {
         let mut export = Export::default();
         let disaster = (has_failed_over && random.chance(0.4)).then(|| random.fork("disaster", 0));
         let again = Box::pin(self.strike_again(region, to, disaster));
-        tokio::join!(biased; again, Box::pin(self.bring_back(region, &mut export)));
+        // A restore waits for every member of the region, so it cannot end with a lost one.
+        let remove_lost = Box::pin(async {
+            while journal.topology().unexported(region).is_some() {
+                journal.pause(RETRY).await;
+            }
+            self.remove_kept(leaving.iter().filter(|it| self.is_lost(**it)))
+                .await;
+        });
+        tokio::join!(biased; again, remove_lost, Box::pin(self.bring_back(region, &mut export)));
         // The loss may have been accepted just after the last look.
         Box::pin(self.bring_back(region, &mut export)).await;
-        for node in leaving
-            .iter()
-            .filter(|it| journal.topology().staying().any(|member| member.id == **it))
-        {
-            self.say(format!("removes node {node}, which the failover has kept"));
-            world.leave(node.0 as usize).await;
-        }
+        Box::pin(self.remove_kept(leaving.iter())).await;
         if let Some(version) = abandoned {
             self.check_abandoned(region, version, &export).await;
         }
@@ -136,6 +138,16 @@ impl Operator {
         };
         journal.insist("drop", drop).await;
         has_failed_over
+    }
+
+    /// Repeats the leaves that a failover has cancelled, as its plan advises.
+    async fn remove_kept(&self, leaving: impl Iterator<Item = &NodeId>) {
+        for node in leaving {
+            if self.journal.topology().staying().any(|it| it.id == *node) {
+                self.say(format!("removes node {node}, which the failover has kept"));
+                self.world().leave(node.0 as usize).await;
+            }
+        }
     }
 
     /// Restores the region, and again if that restore loses its sources.
