@@ -4,9 +4,11 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use dunlin_protocol::message::{PeerReplyBody, PeerRequest};
+use dunlin_protocol::message::{GatherTask, PeerReplyBody, PeerRequest};
 use dunlin_protocol::register::{RegisterReply, RegisterRequest};
-use dunlin_protocol::{HybridClock, NodeId, Now, Outliers, RESERVE_STEP, Status, Tick, Traffic};
+use dunlin_protocol::{
+    HybridClock, NodeId, Now, Outliers, PartitionSet, RESERVE_STEP, Status, Tick, Traffic,
+};
 
 /// How much longer than usual a ping may take. A busy proposer is slow to answer it, and must keep
 /// its keys.
@@ -15,6 +17,8 @@ const PING_ALLOWANCE: Duration = Duration::from_millis(40);
 const MANIFEST_ALLOWANCE: Duration = Duration::from_secs(1);
 /// How long a replica may take for each key of a batch.
 const KEY_ALLOWANCE: Duration = Duration::from_micros(100);
+/// How long a replica may take for each partition of a scan's round.
+pub(crate) const PARTITION_ALLOWANCE: Duration = Duration::from_micros(50);
 
 /// The disk hangs if the clock's reserve has been short for this long.
 const RESERVE_TIMEOUT: Duration = Duration::from_millis(500);
@@ -151,6 +155,7 @@ impl Avoidance {
                 view.byte_len()
             }
             PeerReplyBody::Page(page) => page.byte_len(),
+            PeerReplyBody::Gathered(gathered) => gathered.byte_len(),
             PeerReplyBody::Batch(replies) => replies.byte_len(),
             _ => 0,
         };
@@ -191,6 +196,10 @@ pub(crate) fn shape_of(request: &PeerRequest) -> Option<(Traffic, Duration)> {
             return Some((traffic, work + Outliers::transfer_time(call.byte_len())));
         }
         PeerRequest::Scan(_) => return Some((Traffic::Scan, Duration::ZERO)),
+        PeerRequest::Gather(call) if matches!(call.task, GatherTask::Partitions { .. }) => {
+            let partitions = PartitionSet::decode(&call.partitions)?.iter().count();
+            return Some((Traffic::Scan, PARTITION_ALLOWANCE * partitions as u32));
+        }
         _ => return None,
     };
     let allowance = match &call.request {

@@ -11,12 +11,11 @@ use dunlin_quorum::{GatherEnding, Gathering, Goal, PartitionGroup};
 
 use super::PAGE_ENTRIES;
 use super::flight::{Kind, PAGE_BYTES, Round, ScanFlight, ScanMachine, Sent};
+use crate::core::avoidance::PARTITION_ALLOWANCE;
 use crate::core::coordinator::selection::{Selection, plan_read};
 use crate::core::coordinator::{Context, Coordinator, Reply, RequestId, reply};
 
-/// How long a node may take for each partition, before another one is asked.
-const PARTITION_ALLOWANCE: Duration = Duration::from_micros(50);
-/// How much longer it may take for tallies.
+/// How much longer a node may take for tallies, before another one is asked.
 const TALLY_ALLOWANCE: Duration = Duration::from_millis(300);
 /// A node is asked for a quarter more than its part of a page, and for this many keys. Keys are
 /// spread by chance, and some are deleted.
