@@ -171,7 +171,7 @@ impl World {
     /// Lets a member leave. If it was about to replace a lost one, that one leaves, too.
     pub(crate) async fn leave(&self, node: usize) {
         let id = NodeId(node as u64);
-        let replaces = self.topology().and_then(|t| *t.newcomers.get(&id)?);
+        let replaces = self.last_topology().newcomers.get(&id).copied().flatten();
         for id in [id].into_iter().chain(replaces) {
             let leaves = |t: &Topology| t.member(id).is_none_or(|member| member.is_leaving);
             self.insist(&Change::Leave(id), leaves).await;
