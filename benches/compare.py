@@ -59,7 +59,7 @@ PARTS = {
     "cassandra": Part(database_parts.cassandra, JAVA, "peer-load", minutes=180),
     "cassandra-synced": Part(database_parts.cassandra_synced, JAVA, "peer-load", minutes=120),
     "etcd": Part(database_parts.etcd, ("go",), "peer-load", minutes=45),
-    "transactions": Part(database_parts.transactions, ("go",), "peer-load"),
+    "transactions": Part(database_parts.transactions, ("go",), "peer-load", minutes=45),
     "maps": Part(database_parts.maps, helper="peer-load"),
     "redis": Part(peer_parts.redis, ("valkey-server", "kvrocks"), minutes=40),
     "garage": Part(peer_parts.garage, ("garage", "wrk", "curl")),

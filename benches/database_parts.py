@@ -20,12 +20,14 @@ import growth
 from cassandra import VERSION, Cassandra
 from dunlin_dev import Cluster
 from peers import Etcd, version
-from plan import KEYS, Figures, Plan, cells, ratio, row
+from plan import KEYS, Figures, Plan, ratio, row
 
 CLIENTS = 128
 VALUE_BYTES = 1_000
 # Each run of `cas` first learns the versions of its keys, with a transaction for each.
 CAS_KEYS = 10_000
+# A sustained load is measured in so many runs, without a pause.
+TENTHS = 10
 # The stores count as idle while all their nodes together use less than this many cores.
 IDLE_CORES = 0.15
 # Cassandra's nodes abandon a write after this time. With a shorter timeout in the client, they
@@ -241,20 +243,32 @@ def transactions(plan: Plan) -> Figures:
         both = Comparison(plan, cluster, "etcd", peer.nodes)
         commands: list[list[object]] = [dunlin_load(plan, cluster), [*both.peer_load]]
 
-        def run(keys: int, clients: int, store: int, *flags: str) -> Report:
-            sizes = ["--keys", keys, "--clients", clients, "--seconds", plan.sizes.peer_seconds]
+        def run(keys: int, clients: int, seconds: int, store: int, *flags: str) -> Report:
+            sizes = ["--keys", keys, "--clients", clients, "--seconds", seconds]
             return report_of(*commands[store], "transfer", *sizes, *flags)
 
-        def measure(keys: int, clients: int, goal: str) -> None:
-            # The warm-up opens the accounts.
+        def open_accounts(keys: int, clients: int) -> None:
             for store in (OURS, THEIRS):
-                run(keys, clients, store)
-            name = f"{keys:,} keys, {clients} clients"
-            both.measure(name, lambda store: run(keys, clients, store, "--stored"))
-            both.rows[-1] += f" {goal} |"
+                run(keys, clients, 1, store)
 
-        measure(min(CAS_KEYS, plan.sizes.peer_keys), CLIENTS, "1.0")
-        measure(2, 16, "None")
+        def sustain(store: int) -> list[Report]:
+            both.wait_until_idle()
+            seconds, reports = plan.sizes.sustained_seconds // TENTHS, []
+            for _ in range(TENTHS):
+                reports.append(told := run(keys, CLIENTS, seconds, store, "--stored"))
+                print(f"{told['per_second']:,.0f}/s, errors: {told['errors']}", flush=True)
+            return reports
+
+        open_accounts(2, 16)
+        contend = partial(run, 2, 16, plan.sizes.peer_seconds)
+        both.measure("2 keys, 16 clients", lambda store: contend(store, "--stored"))
+        keys = min(CAS_KEYS, plan.sizes.peer_keys)
+        open_accounts(keys, CLIENTS)
+        # Dunlin comes last, or it would collect its decisions during etcd's run.
+        theirs, ours = sustain(THEIRS), sustain(OURS)
+        both.add_row(f"{keys:,} keys, {CLIENTS} clients", [ours, theirs], False)
+        both.add_row("Its first tenth", [ours[:1], theirs[:1]], False)
+        both.add_row("Its last tenth", [ours[-1:], theirs[-1:]], False)
         return both.figures(version(peer.program))
 
 
@@ -271,14 +285,12 @@ def maps(plan: Plan) -> Figures:
                 sys.exit(f"requests of {words} have failed: {told['errors']}")
             return float(told["per_second"])
 
-        def measure(name: str, goal: str, *words: str) -> str:
-            both = partial(rate, *words, "--maps"), partial(rate, *words)
-            line = plan.in_turns(name, *both)
-            return f"{line} {goal}{', missed' if float(cells(line)[-1]) < float(goal) else ''} |"
+        def measure(name: str, *words: str) -> str:
+            return plan.in_turns(name, partial(rate, *words, "--maps"), partial(rate, *words))
 
         rows = [
-            measure("Update a field, or put", "0.9", "put"),
-            measure("Read ten fields, or get", "0.3", "get"),
-            measure("The same, with unbatched gets", "0.3", "get", "--no-auto-batch"),
+            measure("Update a field, or put", "put"),
+            measure("Read ten fields, or get", "get"),
+            measure("The same, with unbatched gets", "get", "--no-auto-batch"),
         ]
         return {"rows": rows, "keys": keys}

@@ -39,6 +39,8 @@ class Cluster:
         # Keeps the cluster apart from those of the user.
         self.environment = {**os.environ, "HOME": folder, "XDG_RUNTIME_DIR": folder}
         self.environment.pop("DUNLIN_CONTEXT", None)
+        if "--partition-bits" not in options:
+            options = ["--partition-bits", "12", *options]
         dev = self.start("dev", "--json", "--port", "auto", "--data", self.data, *options)
         told = dev.stdout.readline()
         if json.loads(told or "{}").get("code") != "OK":

@@ -39,9 +39,10 @@ class Sizes:
     peer_keys: int = size(300_000, "keys beside Cassandra and etcd")
     warm_up_seconds: int = size(600, "load that warms up Cassandra's JVMs")
     idle_seconds: int = size(300, "longest wait until Dunlin and Cassandra or etcd are idle")
+    sustained_seconds: int = size(600, "length of the long run of transfers, on each store")
 
 
-QUICK = Sizes(1, 1, 16, 50_000, 100_000, 20_000, 10_000, 13, 1, 500, 1, 1)
+QUICK = Sizes(1, 1, 16, 50_000, 100_000, 20_000, 10_000, 13, 1, 500, 1, 1, 10)
 LARGE = Sizes(5, 3, 512, 100_000_000, 20_000_000, 5_000_000, 300_000, 2_000, 30, 1_000_000)
 
 

@@ -50,7 +50,7 @@ pub use keepers::choose_keepers;
 pub use keyspaces::{KeyspaceError, MAX_KEYSPACES, check_size};
 pub use losses::Losses;
 pub use merging::mergers;
-pub use placement::Placement;
+pub use placement::{Placement, ReplicaGroup};
 pub use proposal::{Move, ProposalError, plan, propose, propose_in_regions};
 pub use providers::Provider;
 pub use push_pull::{Exchange, ExchangeError, exchange, exchange_extended};

@@ -1,7 +1,7 @@
 //! `Placement`: a topology, prepared for quick answers about who holds a key.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use dunlin_protocol::{Epoch, Extension, Key, KeyspaceId, PartitionId, PreferenceList, Topology};
 use dunlin_protocol::{NodeId, ReplicaSet, Replicas};
@@ -16,10 +16,22 @@ pub struct Placement {
     lists: Vec<(PreferenceList, Replicas)>,
     /// For each assignment, the index of each partition's list.
     rows: Vec<Vec<u32>>,
+    /// For each assignment, its partitions in groups. Only scans need them.
+    groups: Vec<OnceLock<Vec<ReplicaGroup>>>,
     /// The list of the members that keep the topology.
     keepers: PreferenceList,
     /// A number for the region of each member.
     regions: BTreeMap<NodeId, u16>,
+}
+
+/// Partitions whose replicas [have the same quorums](PreferenceList::has_quorums_of).
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct ReplicaGroup {
+    /// The partitions, in order.
+    pub partitions: Vec<PartitionId>,
+    /// The highest of their numbers.
+    pub number: Epoch,
 }
 
 impl Placement {
@@ -46,6 +58,7 @@ impl Placement {
         let rows = rows.collect();
         Self {
             keepers: PreferenceList::new(&topology.keepers).in_regions(&regions),
+            groups: vec![OnceLock::new(); topology.assignments.len()],
             regions,
             topology,
             extension: None,
@@ -117,6 +130,33 @@ impl Placement {
             return Some(&self.topology.keepers);
         }
         self.shared(keyspace, partition).map(|it| &it.1)
+    }
+
+    /// Returns all partitions of a keyspace in groups, or `None` if there is no such keyspace.
+    pub fn groups(&self, keyspace: KeyspaceId) -> Option<&[ReplicaGroup]> {
+        let assignment = usize::from(self.topology.keyspace(keyspace)?.assignment);
+        let row = &self.rows[assignment];
+        let list_of = |it: PartitionId| &self.lists[row[usize::from(it.0)] as usize].0;
+        let divide = || {
+            let (mut groups, mut by_nodes) = (Vec::<ReplicaGroup>::new(), BTreeMap::new());
+            for partition in self.topology.partitioning.all() {
+                let list = list_of(partition);
+                let mut nodes = list.nodes.to_vec();
+                nodes.sort_unstable();
+                let alike: &mut Vec<usize> = by_nodes.entry(nodes).or_default();
+                let fits = |at: &&usize| list.has_quorums_of(list_of(groups[**at].partitions[0]));
+                if let Some(&at) = alike.iter().find(fits) {
+                    groups[at].partitions.push(partition);
+                    groups[at].number = groups[at].number.max(list.number);
+                } else {
+                    alike.push(groups.len());
+                    let (partitions, number) = (vec![partition], list.number);
+                    groups.push(ReplicaGroup { partitions, number });
+                }
+            }
+            groups
+        };
+        Some(self.groups[assignment].get_or_init(divide))
     }
 
     fn shared(

@@ -51,8 +51,8 @@ pub enum TransactionEffect {
 
 #[derive(Debug)]
 enum Goal {
-    /// To run these items. Their request has the first hash, or the second before version 5.
-    Run(Vec<Item>, [u64; 2]),
+    /// To run these items. They came as these bytes.
+    Run(Vec<Item>, Vec<u8>),
     /// To tell the outcome.
     Query,
     /// X7: only to free keys.
@@ -138,15 +138,10 @@ impl Transaction {
         items: Vec<Item>,
         request: &[u8],
     ) -> Self {
-        // A default TTL may differ between attempts.
-        let hashes = [Mutation::without_default_ttl, Mutation::unmarked].map(|form| {
-            let hash = blake3::hash(in_form(request, form).as_deref().unwrap_or(request));
-            let first = hash.as_bytes().first_chunk();
-            first.copied().map_or(0, u64::from_le_bytes)
-        });
+        let goal = Goal::Run(items, request.to_vec());
         Self {
             first: id,
-            ..Self::new(latest, rules, Goal::Run(items, hashes), Vec::new())
+            ..Self::new(latest, rules, goal, Vec::new())
         }
     }
 
@@ -393,7 +388,7 @@ impl Transaction {
         }
         self.may_commit = !updates.is_empty();
         let decision = Decision::Evaluated {
-            request: request[0],
+            request: hash_of(request, Mutation::without_default_ttl),
             outcomes,
             updates,
         };
@@ -466,7 +461,7 @@ impl Transaction {
             (None, _) => Outcome::of(Status::OutcomeUnknown),
             (Some(Decision::Cancelled), _) => Outcome::of(Status::NotApplied),
             (Some(Decision::Evaluated { request, .. }), Goal::Run(_, own))
-                if !own.contains(request) =>
+                if !is_hash_of(*request, own) =>
             {
                 Outcome::because(Status::OpIdReused, "that transaction had other items")
             }
@@ -490,6 +485,19 @@ impl Transaction {
             );
         }
     }
+}
+
+/// Hashes a request in one form. A default TTL may differ between attempts.
+fn hash_of(request: &[u8], form: fn(&Mutation) -> Mutation) -> u64 {
+    let hash = blake3::hash(in_form(request, form).as_deref().unwrap_or(request));
+    let first = hash.as_bytes().first_chunk();
+    first.copied().map_or(0, u64::from_le_bytes)
+}
+
+/// Whether a decision with this hash was made for a request. Before version 5, it had another form.
+fn is_hash_of(hash: u64, request: &[u8]) -> bool {
+    let forms = [Mutation::without_default_ttl, Mutation::unmarked];
+    forms.into_iter().any(|it| hash_of(request, it) == hash)
 }
 
 /// Returns the answer that has the outcomes of all items.

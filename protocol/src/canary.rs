@@ -103,6 +103,8 @@ pub enum Canary {
     TopologyHasNoRoom,
     /// A region that is being restored discards its old copy, although its sources are lost.
     RestoreForgetsOldCopy,
+    /// The name index misses some of the keys that are created after it was built.
+    NamesOmitKey,
 }
 
 thread_local! {
@@ -155,6 +157,7 @@ impl Canary {
         Self::LateCopyIsApplied,
         Self::TopologyHasNoRoom,
         Self::RestoreForgetsOldCopy,
+        Self::NamesOmitKey,
     ];
 
     /// Whether this build has the bugs.

@@ -159,6 +159,10 @@ marks! {
     KeyCollected,
     /// The decision of a finished transaction was dropped from all replicas.
     DecisionCollected,
+    /// A decision lost its writes by a Commit alone.
+    DecisionFinished,
+    /// A sorted page came from the name index.
+    PageFromNames,
     /// A replica removed the chunks of an unused upload.
     UploadRemoved,
     /// All deciding replicas accepted a fast proposal.

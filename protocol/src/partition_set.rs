@@ -23,18 +23,25 @@ impl PartitionSet {
         self.words.is_empty()
     }
 
+    /// The number of partitions.
+    pub fn len(&self) -> usize {
+        self.words.iter().map(|it| it.count_ones() as usize).sum()
+    }
+
     /// The memory that it takes, in bytes.
     pub fn byte_len(&self) -> usize {
         size_of_val(&*self.words)
     }
 
     /// Whether it has this partition.
+    #[inline]
     pub fn contains(&self, partition: PartitionId) -> bool {
         let (word, bit) = place(partition);
         self.words.get(word).is_some_and(|word| word & bit != 0)
     }
 
     /// Adds a partition.
+    #[inline]
     pub fn insert(&mut self, partition: PartitionId) {
         let (word, bit) = place(partition);
         if self.words.len() <= word {
@@ -56,6 +63,12 @@ impl PartitionSet {
     /// Whether the two sets share a partition.
     pub fn meets(&self, other: &Self) -> bool {
         self.words.iter().zip(&other.words).any(|(a, b)| a & b != 0)
+    }
+
+    /// Whether it has all partitions of another set.
+    pub fn covers(&self, other: &Self) -> bool {
+        let mut both = self.words.iter().zip(&other.words);
+        self.words.len() >= other.words.len() && both.all(|(own, theirs)| theirs & !own == 0)
     }
 
     /// Removes the partitions that `other` has, too, and returns them.
@@ -87,6 +100,20 @@ impl PartitionSet {
     fn trimmed(mut words: Vec<u64>) -> Self {
         while words.pop_if(|word| *word == 0).is_some() {}
         Self { words }
+    }
+
+    /// Its lowest partition at or above this one.
+    pub fn first_from(&self, start: PartitionId) -> Option<PartitionId> {
+        let (first, bit) = place(start);
+        let mut words = self.words.iter().enumerate().skip(first);
+        words.find_map(|(at, word)| {
+            let word = if at == first {
+                word & !(bit - 1)
+            } else {
+                *word
+            };
+            (word != 0).then(|| PartitionId((64 * at) as u16 + word.trailing_zeros() as u16))
+        })
     }
 
     /// Its highest partition.
@@ -199,11 +226,17 @@ mod tests {
         for a in samples() {
             assert!(set(&a).iter().map(|it| it.0).eq(a.iter().copied()));
             assert_eq!(set(&a).last(), a.last().copied().map(PartitionId));
+            assert_eq!(set(&a).len(), a.len());
+            for start in [0, 6, 64, 700, u16::MAX] {
+                let first = a.range(start..).next().copied().map(PartitionId);
+                assert_eq!(set(&a).first_from(PartitionId(start)), first);
+            }
             let mut rest = set(&a);
             assert_eq!(rest.take_before(PartitionId(64)), set(a.range(..64)));
             assert_eq!(rest, set(a.range(64..)));
             for b in samples() {
                 let mut rest = set(&a);
+                assert_eq!(rest.covers(&set(&b)), a.is_superset(&b));
                 assert_eq!(rest.meets(&set(&b)), !a.is_disjoint(&b));
                 assert_eq!(rest.take(&set(&b)), set(a.intersection(&b)));
                 assert_eq!(rest, set(a.difference(&b)));

@@ -198,7 +198,7 @@ impl Gathering {
                     continue;
                 }
             };
-            if group.partitions.iter().any(|it| suspect.contains(*it)) {
+            if !suspect.is_empty() && group.partitions.iter().any(|it| suspect.contains(*it)) {
                 // Only these partitions need another replica.
                 let mut refused = group.clone();
                 refused.partitions.retain(|it| suspect.contains(*it));
@@ -279,6 +279,7 @@ impl Gathering {
         let mut requests: Vec<(usize, PartitionSet, PartitionSet)> = Vec::new();
         let mut of_source = BTreeMap::new();
         for group in &mut self.groups {
+            let mut set = None;
             for replica in choose(group) {
                 let source = group.sources[replica];
                 let at = *of_source.entry(source).or_insert_with(|| {
@@ -286,12 +287,12 @@ impl Gathering {
                     requests.len() - 1
                 });
                 let (_, partitions, with_values) = &mut requests[at];
-                let brings_values = want_value && group.value_from.is_none();
-                for partition in &group.partitions {
-                    partitions.insert(*partition);
-                    if brings_values {
-                        with_values.insert(*partition);
-                    }
+                // From the highest down, so that it is allocated once.
+                let set =
+                    set.get_or_insert_with(|| group.partitions.iter().rev().copied().collect());
+                partitions.insert_all(set);
+                if want_value && group.value_from.is_none() {
+                    with_values.insert_all(set);
                 }
                 group.value_from.get_or_insert(replica);
                 group.asked.push((replica, self.shares.len() + at));
@@ -400,10 +401,11 @@ impl Gathering {
         want_value: bool,
     ) -> (Vec<ScanItem>, bool) {
         let mut group_of: Vec<Option<&Group>> = Vec::new();
-        for group in &self.groups {
-            for partition in group.partitions.iter().map(|it| usize::from(it.0)) {
-                group_of.resize(group_of.len().max(partition + 1), None);
-                group_of[partition] = Some(group);
+        for group in self.groups.iter().filter(|_| !entries.is_empty()) {
+            let last = group.partitions.iter().max().map_or(0, |it| it.0);
+            group_of.resize(group_of.len().max(usize::from(last) + 1), None);
+            for partition in &group.partitions {
+                group_of[usize::from(partition.0)] = Some(group);
             }
         }
         let (mut items, mut shown) = (Vec::<ScanItem>::new(), Vec::new());

@@ -62,6 +62,7 @@ pub use engine::expiry::expired::{Expired, ExpiryGroup};
 pub use engine::maintenance::scrub_place::{ScrubPlace, Scrubbed};
 pub use engine::read::found::Found;
 pub use engine::read::listed::Listed;
+pub use engine::read::named::NamedRange;
 pub use engine::read::occupancy::Occupancy;
 pub use engine::read::pinned::Pinned;
 pub use engine::read::range::ScanRange;

@@ -71,6 +71,10 @@ pub struct Stats {
     pub cold_reads: u64,
     /// Memory that the entry cache takes.
     pub cache_bytes: u64,
+    /// Memory that the name index takes.
+    pub name_index_bytes: u64,
+    /// Keyspaces whose name index does not fit its memory.
+    pub name_index_overflows: u64,
     /// Lookups that found their key in the entry cache.
     pub hot_hits: u64,
     /// Lookups that found their key neither in the memtable nor in the entry cache. They fall

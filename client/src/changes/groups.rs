@@ -265,6 +265,11 @@ impl Holders {
         self.topology.partition_of(self.keyspace, key.as_bytes())
     }
 
+    /// The partitions that each node has.
+    pub(super) fn by_node(&self) -> Vec<&PartitionSet> {
+        self.nodes.values().map(|it| &it.whole).collect()
+    }
+
     /// The partitions of a group that a node has.
     pub(super) fn held(&self, node: NodeId, partitions: &PartitionSet) -> PartitionSet {
         let held = self.nodes.get(&node);

@@ -12,6 +12,7 @@ use dunlin_protocol::{ClusterId, Epoch, Key, KeyspaceId, NodeId, PartitionSet};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use twox_hash::XxHash3_64;
 
+use super::outline::Outline;
 use super::sources::{Source, Sources};
 
 /// The first byte of a token. Backups store tokens, so later releases must read this form.
@@ -58,16 +59,21 @@ pub(super) struct Round {
     pub(super) after: Option<Key>,
     /// Holds for all that the round has shown. `None` right after a reset.
     pub(super) mark: Option<Arc<Mark>>,
+    /// Has the two sets if they would be long. The fields then say that all partitions are begun,
+    /// which is always safe. Encoded last, where earlier releases ignore it.
+    pub(super) outline: Option<Outline>,
 }
 
 impl Round {
-    fn decode(bytes: &[u8]) -> Option<Self> {
-        let (done, begun, after, mark): (Bytes, Bytes, _, _) = rmp_serde::from_slice(bytes).ok()?;
+    fn decode(mut bytes: &[u8]) -> Option<Self> {
+        let (done, begun, after, mark): (Bytes, Bytes, _, _) =
+            rmp_serde::from_read(&mut bytes).ok()?;
         Some(Self {
             done: PartitionSet::decode(&done)?,
             begun: PartitionSet::decode(&begun)?,
             after,
             mark,
+            outline: rmp_serde::from_slice(bytes).ok(),
         })
     }
 }
@@ -147,6 +153,9 @@ impl fmt::Display for ChangeToken {
         if let Some(it) = &self.round {
             let round = (it.done.encode(), it.begun.encode(), &it.after, &it.mark);
             rmp_serde::encode::write(&mut bytes, &round).map_err(|_| fmt::Error)?;
+            if let Some(outline) = &it.outline {
+                rmp_serde::encode::write(&mut bytes, outline).map_err(|_| fmt::Error)?;
+            }
         }
         bytes.extend(checksum(&bytes));
         f.write_str(&URL_SAFE_NO_PAD.encode(bytes))

@@ -3,7 +3,7 @@
 //! replica could undo.
 
 use dunlin_protocol::register::{RegisterReply, RegisterRequest};
-use dunlin_protocol::{Answer, ReplicaSet, Tick};
+use dunlin_protocol::{Answer, Mark, Record, ReplicaSet, Tick};
 
 use crate::config::Context;
 use crate::effect::Effect;
@@ -61,14 +61,15 @@ impl Proposer {
     }
 
     /// Sends the Commit to a replica that has answered the Accept. During a short turn the Commit
-    /// waits for the next Accept, so that both take one packet and one sync.
+    /// waits for the next Accept, so that both take one packet and one sync. That of a claim waits
+    /// for the release, which makes it unnecessary.
     fn commit_soon(&mut self, cx: &Context<'_>, replica: usize, has_accepted: bool) {
-        let may_wait = has_accepted
-            && self.turns.open.is_some()
-            && self.owed.is_empty()
-            && !self.quorums.spans_regions();
+        let may_wait = has_accepted && self.owed.is_empty() && !self.quorums.spans_regions();
+        let is_brief = |record: &Record| self.notifies && record.head().is_claimed();
         match &mut self.state {
-            State::Rest(Some(commit)) if may_wait => {
+            State::Rest(Some(commit))
+                if may_wait && (self.turns.open.is_some() || is_brief(&commit.record)) =>
+            {
                 commit.deferred.insert(replica);
             }
             _ if has_accepted => self.commit_accepted(cx, replica),
@@ -98,7 +99,26 @@ impl Proposer {
         }
     }
 
-    /// Sends the Commits that have waited for the end of a turn.
+    /// X13: commits a decision without its writes, at the ballot `next`. Whichever of the two
+    /// records a replica ends up with, it has the same decision.
+    pub(super) fn commit_finished(&mut self, cx: &mut Context<'_>, record: Record) {
+        Mark::DecisionFinished.meet();
+        self.proposed = self.ballot;
+        self.memory.withdraw();
+        self.finish_decided(0);
+        let request = RegisterRequest::Commit {
+            ballot: self.ballot,
+            stamp: record.stamp,
+            record: Some(record),
+        };
+        for replica in self.quorums.all().iter() {
+            let request = request.clone();
+            self.effects.push_back(Effect::Notify { replica, request });
+        }
+        self.begin(cx);
+    }
+
+    /// Sends the Commits that have waited for the end of a turn or of a claim.
     pub(super) fn send_deferred_commits(&mut self, cx: &Context<'_>) {
         if let State::Rest(Some(commit)) = &mut self.state {
             for replica in std::mem::take(&mut commit.deferred).iter() {
@@ -110,6 +130,14 @@ impl Proposer {
     /// Stops committing, because the next round begins. Replicas that have not answered the Accept
     /// get their Commit now, before the next Accept replaces their pending proposal.
     pub(super) fn interrupt_commit(&mut self, cx: &Context<'_>) {
+        if let (State::Rest(Some(commit)), Some(next)) = (&self.state, &self.next)
+            && !commit.deferred.is_empty()
+            && cx.now.wall < next.until
+            && self.queue.iter().any(|it| it.ends(&commit.record))
+        {
+            // This is no worse than lost Commits.
+            self.state = State::Rest(None);
+        }
         self.send_deferred_commits(cx);
         let State::Rest(Some(commit)) = &mut self.state else {
             return;

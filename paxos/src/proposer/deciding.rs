@@ -96,6 +96,10 @@ impl Proposer {
             self.wait_for(cx, head);
             return self.begin(cx);
         }
+        if self.holds_decision {
+            // The finished record must not arrive after a collection that has seen `next`.
+            self.deadline = self.deadline.min(next.until);
+        }
         #[cfg(test)]
         if self.broken == Some(crate::explore::Rule::NextOnce) {
             self.next = Some(next);
@@ -189,7 +193,14 @@ impl Proposer {
         } else {
             present.to_record().map(|record| self.remember(cx, record))
         };
+        let is_finished = self.holds_decision
+            && !self.has_prepared
+            && !is_same
+            && found.current.head.is_claimed()
+            && self.batch.iter().all(Item::releases)
+            && self.queue.is_empty();
         match record {
+            Some(record) if is_finished => self.commit_finished(cx, record),
             Some(record) => {
                 if is_same {
                     Mark::SettlesUndecided.meet();

@@ -72,11 +72,16 @@ impl Proposer {
         matches!(self.state, State::Guess { .. })
     }
 
-    /// Whether the proposer's last decision was a fast round, for the only recent write of its key.
-    /// It then remembers nothing that the record does not.
+    /// Whether the proposer's last decision was a fast round, for the only recent write of its key,
+    /// or its key holds a decision. It then remembers nothing that the record does not.
     pub fn has_cold_key(&self) -> bool {
         let is_alone = |record: &Record| record.lineage.iter().all(|it| it.op_id == record.op_id);
-        self.ballot.is_fast() && self.next.as_ref().is_some_and(|it| is_alone(&it.record))
+        self.holds_decision
+            && self
+                .next
+                .as_ref()
+                .is_none_or(|it| !it.record.head().is_claimed())
+            || self.ballot.is_fast() && self.next.as_ref().is_some_and(|it| is_alone(&it.record))
     }
 
     /// Returns the replicas that a fast round has waited for in vain since the last call.

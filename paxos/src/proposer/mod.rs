@@ -70,6 +70,8 @@ pub struct Proposer {
     overdue: ReplicaSet,
     /// Whether the driver takes [`Effect::Notify`].
     notifies: bool,
+    /// Whether the key holds the decision of a transaction, and X13 applies.
+    holds_decision: bool,
     /// Whether the present ballot came from a Prepare, and not with the last decision.
     has_prepared: bool,
     /// When the last proposal was chosen.
@@ -147,6 +149,7 @@ impl Proposer {
             fast_round_trip: Duration::ZERO,
             overdue: ReplicaSet::EMPTY,
             notifies: false,
+            holds_decision: false,
             has_prepared: false,
             chosen_at: Tick(0),
             is_outbid: false,
@@ -221,6 +224,11 @@ impl Proposer {
     /// Lets the Commits that no operation waits for leave as [`Effect::Notify`].
     pub fn allow_notifications(&mut self) {
         self.notifies = true;
+    }
+
+    /// Says that the key holds the decision of a transaction, whose release needs no Accept (X13).
+    pub fn note_decision(&mut self) {
+        self.holds_decision = true;
     }
 
     /// Takes an operation. `number` names it in [`Effect::Finish`], which comes exactly once.

@@ -83,7 +83,7 @@ pub(super) struct Commit {
     pub(super) accept_round: u32,
     /// Replicas that have not answered the Accept yet.
     pub(super) accepting: ReplicaSet,
-    /// Replicas that have accepted, and get their Commit when the open turn ends.
+    /// Replicas that have accepted, and get their Commit when the open turn or the claim ends.
     pub(super) deferred: ReplicaSet,
     /// Replicas that have not answered the Commit yet.
     pub(super) committing: ReplicaSet,

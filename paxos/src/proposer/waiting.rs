@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use dunlin_protocol::transaction::Step;
-use dunlin_protocol::{OpId, RecordHead, Tick};
+use dunlin_protocol::{OpId, Record, RecordHead, Tick};
 
 use super::Proposer;
 use super::item::Item;
@@ -133,6 +133,13 @@ impl Proposer {
 impl Item {
     pub(super) fn releases(&self) -> bool {
         matches!(self.attempt.step.as_deref(), Some(Step::Release(..)))
+    }
+
+    /// Whether it ends the claim that this record has.
+    pub(super) fn ends(&self, record: &Record) -> bool {
+        let step = self.attempt.step.as_deref();
+        matches!(step, Some(Step::Release(owner, _)) if *owner == record.op_id)
+            && record.head().is_claimed()
     }
 
     /// Whether it claims the key for another transaction than this one.

@@ -24,6 +24,7 @@ impl PeerRequest {
             Self::Commits(_) => Opcode::PeerCommits,
             Self::Repair(RepairRequest::Blocks(_) | RepairRequest::Load(_)) => Opcode::PeerBulk,
             Self::Repair(RepairRequest::Notice(_)) => Opcode::PeerNotice,
+            Self::Repair(RepairRequest::Drops(..)) => Opcode::PeerDrops,
             Self::Repair(_) => Opcode::PeerRepair,
             Self::OperateAt(..) => Opcode::PeerOperateAt,
             Self::Relay(_) => Opcode::PeerRelay,
@@ -82,7 +83,7 @@ impl PeerRequest {
             Opcode::PeerChange => decode_body(opcode, &frame.body).map(Self::Change),
             Opcode::PeerCommits => compact::decode_only(frame, Self::Commits),
             Opcode::PeerFindEmpty => decode_body(opcode, &frame.body).map(Self::FindEmpty),
-            Opcode::PeerRepair | Opcode::PeerBulk | Opcode::PeerNotice => {
+            Opcode::PeerRepair | Opcode::PeerBulk | Opcode::PeerNotice | Opcode::PeerDrops => {
                 decode_body(opcode, &frame.body).map(Self::Repair)
             }
             Opcode::PeerRelay => decode_body(opcode, &frame.body).map(Self::Relay),

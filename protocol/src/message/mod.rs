@@ -94,6 +94,7 @@ pub enum Opcode {
     PeerDeleting = 0x2a,
     PeerContended = 0x2b,
     PeerBulk = 0x2c,
+    PeerDrops = 0x2d,
     ClientOperate = 0x40,
     ClientScan = 0x41,
     ClientTopology = 0x42,
@@ -135,7 +136,7 @@ pub enum Opcode {
 }
 
 impl Opcode {
-    const ALL: [Self; 64] = [
+    const ALL: [Self; 65] = [
         Self::Hello,
         Self::Welcome,
         Self::Trace,
@@ -200,6 +201,7 @@ impl Opcode {
         Self::PeerRunning,
         Self::PeerDeleting,
         Self::PeerContended,
+        Self::PeerDrops,
     ];
 
     /// The first version that has this kind of message.
@@ -245,7 +247,9 @@ impl Opcode {
             Self::ClientLearnTopology => Version::LEARN_TOPOLOGY,
             Self::PeerTime => Version::PLAIN_WRITES,
             Self::PeerSettle => Version::FAR_WORK,
-            Self::PeerRunning | Self::PeerDeleting | Self::PeerContended => Version::BOOKKEEPING,
+            Self::PeerRunning | Self::PeerDeleting | Self::PeerContended | Self::PeerDrops => {
+                Version::BOOKKEEPING
+            }
             Self::PeerBulk => Version::BLOCKS,
             Self::PeerCommits => Version::FAST_ROUND,
             Self::ClientBatch | Self::PeerBatch => Version::BATCHES,

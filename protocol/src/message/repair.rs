@@ -53,6 +53,9 @@ pub enum RepairRequest {
     Load(bool),
     /// Note what the sender cannot do, and what it needs of quotas. From version 4.
     Notice(Notice),
+    /// Drop the surveyed keys, each if it still has this ballot and stamp. The reply is a survey in
+    /// which the dropped keys are absent. From version 5.
+    Drops(AskSurvey, Vec<(Ballot, Stamp)>),
 }
 
 /// What a node tells all members each second, unless it is the default.

@@ -107,6 +107,7 @@ pub(super) fn only(canary: Canary) -> Option<&'static [Part]> {
             Part::Pauses,
         ],
         Canary::DeleteCrossesNames => &[Part::Plain, Part::Merging, Part::Partitions],
+        Canary::NamesOmitKey => &[Part::Plain, Part::Serial, Part::Scans],
         Canary::NothingIsShed => &[Part::Plain, Part::Overload],
         Canary::HungDiskIsHealthy | Canary::SickNodeVouches => &[Part::Plain, Part::SickNode],
         _ => return None,

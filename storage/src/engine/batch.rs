@@ -166,6 +166,11 @@ impl Engine {
         results
     }
 
+    /// Brings the entries of these keys into the processor's cache, as far as they are in memory.
+    pub(super) fn touch_many(&self, keys: &[KeyRef<'_>]) {
+        drop(self.begin_pass(keys));
+    }
+
     /// Locks the shards of these keys, and prefetches their entries.
     fn begin_pass(&self, keys: &[KeyRef<'_>]) -> Pass<'_> {
         let mut bytes =

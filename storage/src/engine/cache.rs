@@ -6,6 +6,7 @@ use crate::discards::Discards;
 use crate::engine::Engine;
 use crate::index::frozen::Frozen;
 use crate::index::view::View;
+use crate::sync::atomic::Ordering;
 use crate::table::marker::is_marker;
 use crate::table::{Block, TableId};
 
@@ -16,9 +17,13 @@ impl Engine {
     /// Lets the cache take at most `bytes` from now on, and never more than
     /// [`Options::cache_bytes`](crate::Options::cache_bytes). Until the next call it grows by at
     /// most `growth`. If it is too large, each call frees a part, so that no lock is held for long.
+    ///
+    /// The name index of [sorted scans](Self::scan_named) may take half of it.
     pub fn limit_cache(&self, bytes: u64, growth: u64) {
         let entries = self.options.entry_cache_bytes();
-        let less = self.options.cache_bytes.saturating_sub(bytes);
+        let bytes = bytes.min(self.options.cache_bytes);
+        self.names.limit.store(bytes / 2, Ordering::Relaxed);
+        let less = self.options.cache_bytes - bytes + self.names.bytes.load(Ordering::Relaxed);
         self.memtable
             .limit_cache(entries.saturating_sub(less), growth);
     }
@@ -32,7 +37,8 @@ impl Engine {
             .levels
             .tables()
             .map(|table| table.len_in_memory() as u64);
-        (blocks + self.memtable.cache_bytes(), tables.sum())
+        let names = self.names.bytes.load(Ordering::Relaxed);
+        (blocks + names + self.memtable.cache_bytes(), tables.sum())
     }
 
     /// Caches the entries of a block that are the newest of their keys. `view` was taken under the

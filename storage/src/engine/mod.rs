@@ -42,6 +42,7 @@ use crate::engine::write::writer::Writer;
 use crate::error::{OpenError, WriteError};
 use crate::index::gaps::KnownGaps;
 use crate::index::memtable::Memtable;
+use crate::index::names::Names;
 use crate::index::pin::Pin;
 use crate::index::view::View;
 use crate::log::backpressure::Backpressure;
@@ -104,7 +105,7 @@ pub struct Engine {
     /// Frozen memtables and tables. It is read while a key's shard is locked, and replaced while
     /// all shards are locked if the memtable is frozen.
     view: RwLock<Arc<View>>,
-    blocks: BlockCache,
+    blocks: Arc<BlockCache>,
     /// Whether no binary that lacks compression will open the directory.
     may_compress: AtomicBool,
     /// Number of keys that are held.
@@ -132,6 +133,7 @@ pub struct Engine {
     counters: Counters,
     /// What sorted scans know of the tables. Never held across I/O or another lock.
     gaps: Mutex<KnownGaps>,
+    names: Names,
 }
 
 impl Engine {
@@ -167,7 +169,8 @@ impl Engine {
             memtable,
             view: RwLock::new(Arc::new(view)),
             blocks: BlockCache::new(options.cache_bytes - options.entry_cache_bytes())
-                .eager(options.fills_cache),
+                .eager(options.fills_cache)
+                .into(),
             may_compress: AtomicBool::new(false),
             keys: AtomicU64::new(keys),
             opened_at: end,
@@ -182,6 +185,7 @@ impl Engine {
             suspicion: Suspicion::new(manifest.suspects.clone()),
             counters: Counters::new(options.shards),
             gaps: Mutex::default(),
+            names: Names::new(options.cache_bytes / 2),
             rot: Rot::default(),
             manifest: Mutex::new(manifest),
             log: LogTail::new(tail, end),

@@ -69,6 +69,8 @@ impl Engine {
             reads: counters.reads(),
             cold_reads: counted(&counters.cold_reads),
             cache_bytes: self.memtable.cache_bytes(),
+            name_index_bytes: counted(&self.names.bytes),
+            name_index_overflows: counted(&self.names.overflows),
             hot_hits,
             hot_misses,
             block_hits: self.blocks.hits(),

@@ -2,11 +2,10 @@
 
 use std::sync::Arc;
 
-use crate::disk::Wait;
 use crate::error::ReadError;
 use crate::index::merging::Source;
 use crate::key::{Prefix, key_head};
-use crate::table::{PassedOver, RunCursor, Table, TableId};
+use crate::table::{Access, PassedOver, RunCursor, Table, TableId};
 
 /// The number of levels. More are never needed.
 pub(crate) const MAX_LEVELS: usize = 7;
@@ -24,14 +23,15 @@ impl Levels {
         &self,
         key: &[u8],
         passes_over: Option<&PassedOver>,
-        wait: Wait,
+        access: impl Into<Access>,
     ) -> Result<Vec<Source>, ReadError> {
+        let access = access.into();
         let run = |tables: Arc<[Arc<Table>]>| {
             Ok(Source::Run(RunCursor::seek(
                 tables,
                 key,
                 passes_over.cloned(),
-                wait,
+                access.clone(),
             )?))
         };
         let newest = self

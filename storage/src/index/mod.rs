@@ -15,6 +15,8 @@ pub(crate) mod indexed;
 pub(crate) mod levels;
 pub(crate) mod memtable;
 pub(crate) mod merging;
+pub(crate) mod name_pages;
+pub(crate) mod names;
 pub(crate) mod pin;
 pub(crate) mod recent;
 pub(crate) mod shard;

@@ -81,6 +81,8 @@ pub(crate) struct Shard {
     pub(crate) cache: EntryCache,
     /// How often this shard was frozen.
     pub(crate) freezes: u64,
+    /// Empty. An update encodes its entry here.
+    pub(crate) buffer: Vec<u8>,
 }
 
 impl Shard {

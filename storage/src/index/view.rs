@@ -13,7 +13,7 @@ use crate::index::levels::Levels;
 use crate::index::merging::{Merging, Source};
 use crate::key::{KeyRef, Prefix, hash_key, split_key};
 use crate::place::Position;
-use crate::table::{Block, BlockCache, BlockCursor, Located, PassedOver, Table, TableId};
+use crate::table::{Access, Block, BlockCache, BlockCursor, Located, PassedOver, Table, TableId};
 
 /// Maximum number of filters that are prefetched for a key.
 const TOUCHED_FILTERS: usize = 16;
@@ -244,7 +244,7 @@ impl View {
         &self,
         key: &[u8],
         passes_over: Option<&PassedOver>,
-        wait: Wait,
+        access: impl Into<Access>,
     ) -> Result<Merging, ReadError> {
         let frozen = self
             .frozen
@@ -254,7 +254,7 @@ impl View {
         let only_void = || PassedOver::only_void(self.discards.clone());
         let has_void = !self.discards.partitions.is_empty();
         let passes_over = passes_over.cloned().or_else(|| has_void.then(only_void));
-        sources.extend(self.levels.sources(key, passes_over.as_ref(), wait)?);
+        sources.extend(self.levels.sources(key, passes_over.as_ref(), access)?);
         Ok(Merging::new(sources))
     }
 }

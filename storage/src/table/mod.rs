@@ -61,7 +61,7 @@ pub(crate) use cache::BlockCache;
 pub(crate) use expiries::{Expiries, NEVER, Second, second_of};
 #[cfg(any(test, feature = "fuzzing"))]
 pub(crate) use fuzz::fuzz;
-pub(crate) use reader::{Located, PassedOver, RunCursor, Table};
+pub(crate) use reader::{Access, Located, PassedOver, RunCursor, Table};
 pub(crate) use varint::{put_varint, take_varint};
 pub(crate) use writer::TableWriter;
 

@@ -272,14 +272,7 @@ impl Table {
         wait: Wait,
     ) -> Result<Option<Located>, ReadError> {
         let number = self.index.find(key);
-        let (block, again) = match blocks.get(self.id(), number).and_then(Block::of_checked) {
-            Some(block) => (block, false),
-            None => {
-                let block = self.read_block(number, wait)?;
-                let again = blocks.note(self.id(), number, &self.last_reads[number], block.bytes());
-                (block, again)
-            }
-        };
+        let (block, again) = self.cached_block(number, blocks, wait)?;
         let body = block
             .find(key)
             .map_err(|Malformed| self.malformed(number))?;
@@ -287,6 +280,21 @@ impl Table {
             body,
             block: again.then_some(block),
         }))
+    }
+
+    /// Returns a block, and whether it was just read and its entries are worth caching.
+    fn cached_block(
+        &self,
+        number: usize,
+        blocks: &BlockCache,
+        wait: Wait,
+    ) -> Result<(Block, bool), ReadError> {
+        if let Some(block) = blocks.get(self.id(), number).and_then(Block::of_checked) {
+            return Ok((block, false));
+        }
+        let block = self.read_block(number, wait)?;
+        let again = blocks.note(self.id(), number, &self.last_reads[number], block.bytes());
+        Ok((block, again))
     }
 
     /// Whether the block at this offset can be read and has a correct checksum.
@@ -375,7 +383,21 @@ impl Table {
     }
 }
 
-/// A cursor over a run of tables without overlaps. It reads ahead, and does not use the cache.
+/// How a cursor reads.
+#[derive(Clone)]
+pub(crate) struct Access {
+    pub(crate) wait: Wait,
+    /// For a short scan. Other cursors read ahead instead.
+    pub(crate) cache: Option<Arc<BlockCache>>,
+}
+
+impl From<Wait> for Access {
+    fn from(wait: Wait) -> Self {
+        Self { wait, cache: None }
+    }
+}
+
+/// A cursor over a run of tables without overlaps.
 pub(crate) struct RunCursor {
     tables: Arc<[Arc<Table>]>,
     table: usize,
@@ -387,7 +409,7 @@ pub(crate) struct RunCursor {
     ahead_at: u64,
     read_ahead: u64,
     passes_over: Option<PassedOver>,
-    wait: Wait,
+    access: Access,
 }
 
 /// Which damaged blocks cursors skip, and those that they have skipped.
@@ -426,7 +448,7 @@ impl RunCursor {
         tables: Arc<[Arc<Table>]>,
         key: &[u8],
         passes_over: Option<PassedOver>,
-        wait: Wait,
+        access: impl Into<Access>,
     ) -> Result<Self, ReadError> {
         let table = tables.partition_point(|table| *table.meta.largest < *key);
         let number = tables.get(table).map_or(0, |table| table.index.find(key));
@@ -441,7 +463,7 @@ impl RunCursor {
             ahead_at,
             read_ahead,
             passes_over,
-            wait,
+            access: access.into(),
         };
         cursor.open_block(Some(key))?;
         cursor.settle()?;
@@ -519,6 +541,13 @@ impl RunCursor {
 
     /// Returns block `number`. The longer a cursor runs, the more it reads ahead.
     fn load(&mut self, table: &Table) -> Result<Block, ReadError> {
+        if let Some(cache) = &self.access.cache {
+            let (block, _) = table.cached_block(self.number, cache, self.access.wait)?;
+            // A seek would wait for one cache miss of the processor after the other.
+            let lines = block.bytes().iter().step_by(64);
+            std::hint::black_box(lines.fold(0, |read, byte| read ^ byte));
+            return Ok(block);
+        }
         let (offset, end) = (
             table.index.offset(self.number),
             table.index.offset(self.number + 1),
@@ -526,7 +555,7 @@ impl RunCursor {
         let is_ahead = self.ahead_at <= offset && end <= self.ahead_at + self.ahead.len() as u64;
         if !is_ahead || self.ahead.is_empty() {
             let upto = (offset + self.read_ahead).max(end).min(table.index.end());
-            self.ahead = table.read(offset, upto, self.wait)?;
+            self.ahead = table.read(offset, upto, self.access.wait)?;
             self.ahead_at = offset;
             self.read_ahead = (self.read_ahead * 4).min(READ_AHEAD);
         }
@@ -536,6 +565,6 @@ impl RunCursor {
         if Canary::FailedReadIsDamage.is_planted() {
             return checked;
         }
-        checked.or_else(|_| table.read_block(self.number, self.wait))
+        checked.or_else(|_| table.read_block(self.number, self.access.wait))
     }
 }

@@ -8,7 +8,8 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use dunlin_protocol::register::{Change, Held};
 use dunlin_protocol::{Ballot, KeyspaceId, Millis, PartitionId};
 use dunlin_storage::{
-    Engine, KeyRef, MemoryDisk, Pinned, Place, ReadError, ScanRange, WriteError, verify,
+    Engine, KeyRef, MemoryDisk, NamedRange, Pinned, Place, ReadError, ScanRange, SortedRange,
+    Visited, Wait, WriteError, verify,
 };
 use shuttle::rand::Rng;
 use shuttle::sync::atomic::{AtomicBool, Ordering};
@@ -395,4 +396,54 @@ fn concurrent_marks_of_suspects_are_all_kept() {
                 && recovery.suspects.contains(PartitionId(7))
         );
     });
+}
+
+/// One thread creates keys, and forgets and creates one again. Another one scans, while maintenance
+/// builds the name index and flushes.
+#[test]
+fn a_named_scan_has_every_key_that_was_there_before() {
+    static INDEXED: AtomicU64 = AtomicU64::new(0);
+    explore(150, || {
+        let (engine, created) = (Arc::new(open(&MemoryDisk::new())), AtomicU64::new(0));
+        let scan = |engine: &Engine, wait| {
+            let range = SortedRange {
+                partitions: &[],
+                keyspace: KeyspaceId::DEFAULT,
+                is_reverse: false,
+                after: None,
+                prefix: b"",
+                start: b"",
+                end: b"",
+            };
+            let sets = [(KeyspaceId::DEFAULT, (0..2).map(PartitionId).collect())];
+            let (before, mut found) = (created.load(Relaxed) as u8, Vec::new());
+            let visit = &mut |it: &Visited<'_>| {
+                found.push(it.key[0]);
+                true
+            };
+            if engine
+                .scan_named(NamedRange::new(range, &sets), 99, wait, visit)
+                .is_ok()
+            {
+                assert!(found.into_iter().take(before.into()).eq(0..before));
+                INDEXED.fetch_add(u64::from(wait == Wait::Never), Relaxed);
+            }
+        };
+        let write = |engine: &Engine| {
+            for n in 0..12 {
+                store(engine, &[n], 1);
+                update(engine, &[n], None, |_| {
+                    (n % 3 == 0).then_some(Change::Forget)
+                });
+                store(engine, &[n], 2);
+                created.store(u64::from(n) + 1, Relaxed);
+            }
+        };
+        beside(&engine, write, |engine| {
+            (0..12).for_each(|n| scan(engine, [Wait::Never, Wait::Allowed][n % 2]))
+        });
+        while engine.maintain(u64::MAX).unwrap() {}
+        scan(&engine, Wait::Never);
+    });
+    assert!(INDEXED.load(Relaxed) > 300);
 }

@@ -21,6 +21,7 @@ mod foreign_files;
 mod full;
 mod garbage;
 mod intercepted;
+mod named;
 mod pace;
 mod pinned;
 mod purge;

@@ -9,16 +9,16 @@ use dunlin_storage::{Engine, KeyRef, MemoryDisk, Options, ScanRange, SortedRange
 
 use crate::support::{Random, SMALL, change, flush, key, maintain, record, store};
 
-const PARTITIONS: u16 = 24;
+pub(crate) const PARTITIONS: u16 = 24;
 
 /// Generates up to `most` bytes. Many keys are prefixes of others, or have extreme bytes.
-fn name(random: &mut Random, most: u64) -> Vec<u8> {
+pub(crate) fn name(random: &mut Random, most: u64) -> Vec<u8> {
     let len = random.below(most + 1);
     Vec::from_iter((0..len).map(|_| random.pick([0, 1, b'a', b'b', 255])))
 }
 
 /// All keys that begin with `a` are in one partition, which takes many blocks.
-fn partition(name: &[u8]) -> u16 {
+pub(crate) fn partition(name: &[u8]) -> u16 {
     let sum = |sum: u16, byte: &u8| (sum * 7 + u16::from(*byte) + 1) % PARTITIONS;
     match name {
         [b'a', ..] => 5,

@@ -9,7 +9,11 @@ use tokio::time::Instant;
 
 use super::Feed;
 use crate::changes::groups::{Group, Origin, Turn, advance};
+use crate::changes::outline::Outline;
 use crate::changes::token::Round;
+
+/// Up to this size in bytes, a token lists its sets of partitions. They then survive rebalancing.
+const LISTED_BYTES: usize = 256;
 
 impl Feed {
     /// Returns how far the round is, if the reader has had the present page up to `taken`. Returns
@@ -39,6 +43,15 @@ impl Feed {
             }
         }
         round.mark = self.holders.common(&groups).map(Into::into);
+        let bytes = round.done.encode().len() + round.begun.encode().len();
+        if bytes > LISTED_BYTES {
+            let nodes = self.holders.by_node();
+            let outline = Outline::new([&round.done, &round.begun], &self.partitions, &nodes);
+            round.outline = outline.filter(|it| it.byte_len() < bytes);
+        }
+        if round.outline.is_some() {
+            (round.done, round.begun) = (Default::default(), self.partitions.clone());
+        }
         let is_listing = self.groups.iter().any(|it| it.origin == Origin::Start);
         (is_listing || round.mark.is_some()).then_some(round)
     }
@@ -48,10 +61,12 @@ impl Feed {
         let Some(mark) = &round.mark else { return };
         let first = round.after.iter().map(|key| self.holders.partition_of(key));
         let first = first.collect();
+        let exact = round.outline.as_ref();
+        let exact = exact.and_then(|it| it.sets(&self.partitions, &self.holders.by_node()));
+        let [done, begun] = exact.unwrap_or_else(|| [round.done.clone(), round.begun.clone()]);
         for mut rest in std::mem::take(&mut self.groups) {
             rest.turn = Turn::Owed;
-            let [done, first, begun] =
-                [&round.done, &first, &round.begun].map(|it| rest.partitions.take(it));
+            let [done, first, begun] = [&done, &first, &begun].map(|it| rest.partitions.take(it));
             let done = Group {
                 turn: Turn::Done,
                 ..Group::new(done, Origin::Mark(mark.clone()), Instant::now())

@@ -1,7 +1,7 @@
 //! Lists, which fold sorted scans by a delimiter.
 //!
-//! A sorted page looks into every partition, so a seek for each common prefix would be slow. A list
-//! reads whole pages, and seeks only if a page ends inside a common prefix.
+//! A seek costs a round trip to most nodes. So a list reads whole pages, and seeks only if a page
+//! ends inside a common prefix.
 
 use std::time::Duration;
 
@@ -18,8 +18,10 @@ const SOFT_LIMIT: Duration = Duration::from_secs(2);
 /// After this time, a list that must not be empty fails.
 const HARD_LIMIT: Duration = Duration::from_secs(50);
 /// Keys in the smallest and largest scan pages.
-const MIN_PAGE: usize = 64;
+const MIN_PAGE: usize = 32;
 const MAX_PAGE: usize = 1_024;
+/// Most keys in the first page of a list with a delimiter, which may all be in one folder.
+const FIRST_PAGE: usize = 128;
 /// Maximum size of the names in a list. A thousand keys of S3's greatest length fit.
 const MAX_BYTES: usize = 1 << 20;
 
@@ -132,6 +134,9 @@ impl Bucket {
         let (began, mut after) = (Instant::now(), listing.after.clone());
         // One more key shows whether the list is truncated.
         let (mut size, mut bytes) = (listing.limit + 1, 0);
+        if !listing.delimiter.is_empty() {
+            size = size.min(FIRST_PAGE);
+        }
         loop {
             let mut position = [namespace, &after].concat();
             position.truncate(Key::MAX_LEN);
@@ -179,7 +184,7 @@ impl Bucket {
                 .unwrap_or_default();
             // Among large folders, most of each page is wasted.
             let is_wasted = *after > *reached && page.count() <= before + 1;
-            size = if is_wasted { size / 4 } else { size * 4 }.clamp(MIN_PAGE, MAX_PAGE);
+            size = if is_wasted { size / 4 } else { size * 8 }.clamp(MIN_PAGE, MAX_PAGE);
             after = after.max(reached.to_vec());
             if began.elapsed() > SOFT_LIMIT && (listing.may_be_empty || page.count() > 0) {
                 return Ok(Page {

@@ -89,6 +89,16 @@ pub(super) fn write(page: &mut Page, stats: &Stats) {
             "Memory used by the entry cache",
             stats.cache_bytes,
         ),
+        (
+            "name_index_bytes",
+            "Memory used by the name index of sorted scans",
+            stats.name_index_bytes,
+        ),
+        (
+            "name_index_overflows",
+            "Keyspaces whose name index does not fit in half of the cache",
+            stats.name_index_overflows,
+        ),
         ("pins", "Deprecated, always 0", stats.pins),
         ("pinned_bytes", "Deprecated, always 0", stats.pinned_bytes),
     ];

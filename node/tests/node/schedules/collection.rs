@@ -2,12 +2,13 @@
 
 use std::time::Duration;
 
+use dunlin_protocol::message::{PeerRequest, RepairRequest};
 use dunlin_protocol::register::RegisterRequest;
 use dunlin_protocol::{Level, NodeId, Status};
 
 use super::catch_up::{delete, progress, rejoin, write};
 use super::expiry::{register, upgrade};
-use super::net::{Net, put, put_for, read, swap, value};
+use super::net::{Body, Net, put, put_for, read, swap, value};
 
 const GRACE: u64 = 300;
 
@@ -79,7 +80,11 @@ fn collection_that_reaches_only_some_replicas_is_finished_later() {
     write(&mut net, 0, delete("key", Level::Serial));
     let last = net.replicas("key")[2];
     net.hold(move |it| {
-        it.to == last && matches!(it.register(), Some(RegisterRequest::Drop { .. }))
+        let is_batch = matches!(
+            it.body,
+            Body::Request(_, PeerRequest::Repair(RepairRequest::Drops(..)))
+        );
+        it.to == last && (is_batch || matches!(it.register(), Some(RegisterRequest::Drop { .. })))
     });
     while net.held.is_empty() {
         assert!(

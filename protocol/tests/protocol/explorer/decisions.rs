@@ -1,4 +1,4 @@
-//! Whole transactions, whose decisions are collected (X11 and X12 of docs/protocol.md 2.13).
+//! Whole transactions, whose decisions are collected (X11 to X13 of docs/protocol.md 2.13).
 //!
 //! Several attempts of one transaction increment two keys, while others recover its claims. In the
 //! end, both keys must be 1, or both absent.
@@ -36,6 +36,8 @@ enum Collection {
     Alone,
     /// The replicas' age does not count.
     Young,
+    /// By the rule, but any release is committed without an Accept.
+    Unaccepted,
 }
 
 /// A transaction's step in the hands of a proposer.
@@ -64,6 +66,7 @@ struct World {
     now: Millis,
     clock: Clock,
     is_fast: bool,
+    collection: Collection,
     keys: BTreeMap<Key, Vec<Replica>>,
     transactions: BTreeMap<usize, Transaction>,
     rounds: BTreeMap<usize, Round>,
@@ -72,6 +75,8 @@ struct World {
     /// What clients were told about the transaction.
     told: Vec<bool>,
     collected: usize,
+    /// The number of records that were committed without an Accept.
+    finished: usize,
     /// The record of the last step that has ended.
     last: Option<RecordView>,
 }
@@ -168,7 +173,20 @@ impl World {
             times: TIMES,
             ..Config::default()
         };
-        let mut proposer = Proposer::new(config, Quorums::majority(REPLICAS), self.numbers as u64);
+        // Mostly the steps of an attempt meet the same proposer, which still has `next`.
+        let is_same = |it: &Round| owner > 0 && (it.owner, &it.key) == (owner, &key);
+        let known = self.rounds.iter().rfind(|it| is_same(it.1)).map(|it| *it.0);
+        let known = known.filter(|_| self.rng.below(8) > 0);
+        let number = known.unwrap_or(self.numbers);
+        let new = || Proposer::new(config, Quorums::majority(REPLICAS), number as u64);
+        let mut proposer = self
+            .rounds
+            .remove(&number)
+            .map_or_else(new, |it| it.proposer);
+        proposer.allow_notifications();
+        if decided_by(key.as_bytes()).is_some() || self.collection == Collection::Unaccepted {
+            proposer.note_decision();
+        }
         if self.is_fast {
             proposer.allow_fast_round(self.rng.below(REPLICAS), Duration::ZERO);
         }
@@ -184,7 +202,7 @@ impl World {
         let tick = self.tick();
         proposer.submit(&mut self.clock.context(tick, self.now), 0, attempt);
         self.rounds.insert(
-            self.numbers,
+            number,
             Round {
                 owner,
                 slot,
@@ -192,7 +210,7 @@ impl World {
                 proposer,
             },
         );
-        self.drain(self.numbers);
+        self.drain(number);
     }
 
     fn drain(&mut self, number: usize) {
@@ -220,7 +238,22 @@ impl World {
                         self.drive(owner);
                     }
                 }
-                Some(Effect::Notify { .. }) => unreachable!("they are not allowed"),
+                Some(Effect::Notify { replica, request }) => {
+                    let is_whole = matches!(
+                        request,
+                        RegisterRequest::Commit {
+                            record: Some(_),
+                            ..
+                        }
+                    );
+                    self.finished += usize::from(is_whole);
+                    self.messages.push(Message {
+                        from: None,
+                        key: it.key.clone(),
+                        replica,
+                        body: Body::Request(request, it.proposer.deadline()),
+                    });
+                }
                 None => return,
             }
         }
@@ -278,7 +311,8 @@ impl World {
         let replicas = self.replicas(key);
         let survey = |it: &Replica| it.register.survey_decision(id, at, at, &TIMES);
         let surveys = Vec::from_iter(replicas.iter().map(survey));
-        let Some(drop) = may_collect(&surveys, now).filter(|_| collection == Collection::ByRule)
+        let Some(drop) = may_collect(&surveys, now)
+            .filter(|_| matches!(collection, Collection::ByRule | Collection::Unaccepted))
         else {
             let are_equal = may_collect(&surveys, now).is_some();
             for (replica, survey) in replicas.iter_mut().zip(surveys) {
@@ -321,13 +355,15 @@ impl World {
     }
 }
 
-/// Returns whether the schedule has kept the transaction whole, and how many Drops took effect.
-fn run(seed: u64, collection: Collection) -> (bool, usize) {
+/// Returns whether the schedule has kept the transaction whole, whether Drops took effect, and
+/// whether X13 applied.
+fn run(seed: u64, collection: Collection) -> (bool, bool, bool) {
     let mut world = World {
         rng: Rng::new(seed),
         now: START,
         clock: Clock::new(1, 0, true),
         is_fast: seed.is_multiple_of(2),
+        collection,
         keys: BTreeMap::new(),
         transactions: BTreeMap::new(),
         rounds: BTreeMap::new(),
@@ -335,6 +371,7 @@ fn run(seed: u64, collection: Collection) -> (bool, usize) {
         messages: Vec::new(),
         told: Vec::new(),
         collected: 0,
+        finished: 0,
         last: None,
     };
     let id = world.clock.generate(START);
@@ -406,20 +443,24 @@ fn run(seed: u64, collection: Collection) -> (bool, usize) {
     let is_whole = values[0] == values[1] && (is_applied || values[0].is_none());
     (
         is_whole && world.told.iter().all(|it| *it == is_applied),
-        world.collected,
+        world.collected > 0,
+        world.finished > 0,
     )
 }
 
 #[test]
 fn transactions_stay_whole_while_their_decisions_are_collected() {
     let first = variable("DUNLIN_EXPLORE_SEED").unwrap_or(1);
-    let (count, mut collected) = (variable("DUNLIN_EXPLORE_SEEDS").unwrap_or(10_000), 0);
+    let count = variable("DUNLIN_EXPLORE_SEEDS").unwrap_or(10_000);
+    let (mut collected, mut finished) = (0, 0);
     for seed in first..first + count {
-        let (is_whole, drops) = run(seed, Collection::ByRule);
+        let (is_whole, drops, finishes) = run(seed, Collection::ByRule);
         assert!(is_whole, "DUNLIN_EXPLORE_SEED={seed}");
-        collected += u64::from(drops > 0);
+        collected += u64::from(drops);
+        finished += u64::from(finishes);
     }
     assert!(collected >= count / 10, "{collected}");
+    assert!(finished >= count / 20, "{finished}");
 }
 
 #[test]
@@ -429,4 +470,9 @@ fn a_decision_must_be_aged_and_equal_at_all_replicas() {
         println!("{broken:?}: caught by seed {caught:?}");
         assert!(caught.is_some(), "{broken:?}");
     }
+}
+
+#[test]
+fn only_a_decision_may_be_released_without_an_accept() {
+    assert!((1..200_000).any(|seed| !run(seed, Collection::Unaccepted).0));
 }

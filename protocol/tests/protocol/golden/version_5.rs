@@ -2,8 +2,8 @@
 
 use dunlin_protocol::message::RegisterCall;
 use dunlin_protocol::message::{
-    BatchReply, BatchResult, ClientReply, Gather, GatherTask, PeerReply, PeerReplyBody,
-    PeerRequest, ReplyBody,
+    AskSurvey, BatchReply, BatchResult, ClientReply, Gather, GatherTask, PeerReply, PeerReplyBody,
+    PeerRequest, RepairRequest, ReplyBody, Unit,
 };
 use dunlin_protocol::register::{RegisterRequest, Want};
 use dunlin_protocol::transaction::{Item, ItemOptions, Step, to_action};
@@ -92,6 +92,22 @@ fn messages_are_what_they_were() {
     check(
         (GOLDEN, "Transactions"),
         &requests,
+        PeerRequest::write,
+        PeerRequest::read,
+    );
+    let asked = AskSurvey {
+        unit: Unit {
+            keyspace: KeyspaceId(6),
+            partition: PartitionId(2),
+        },
+        number: epoch,
+        started_at: now,
+        keys: vec![Key::new("k").expect("short")],
+    };
+    let drops = RepairRequest::Drops(asked, vec![(Stamp::from_bits(5), Stamp::from_bits(6))]);
+    check(
+        (GOLDEN, "Drops"),
+        &[PeerRequest::Repair(drops)],
         PeerRequest::write,
         PeerRequest::read,
     );

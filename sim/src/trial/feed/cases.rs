@@ -2,11 +2,13 @@
 
 use std::time::Duration;
 
-use dunlin_client::{Client, KeyspaceSettings, Millis, Setting, Status, WatchEvent};
-use dunlin_protocol::Canary;
+use dunlin_client::{ChangeToken, Client, KeyspaceSettings, Millis, Setting, Status, WatchEvent};
+use dunlin_protocol::{Canary, Partitioning};
+use tokio::time::timeout;
 
 use super::{Mirror, SECOND, SHORTEST_GRACE, cluster, insist, stored};
 use crate::cluster::{Cluster, Net, Result};
+use crate::world::Shape;
 
 /// Plays a history, and then again with each canary.
 fn with_canaries(cluster: &Cluster, canaries: &[Canary], play: impl AsyncFn(Net) -> Result + Sync) {
@@ -328,6 +330,41 @@ fn a_watch_keeps_to_the_quota_and_goes_with_its_keyspace() {
         let ended = mirror.follow(&mut watch, SECOND).await.err();
         assert_eq!(ended.map(|it| it.status()), Some(Status::UnknownKeyspace));
         assert!(watch.next().await.is_none());
+        Ok(())
+    });
+}
+
+#[test]
+fn tokens_stay_short_with_many_partitions() {
+    let shape = Shape {
+        partitioning: Partitioning::new(12).expect("that is the default of `init`"),
+        ..Shape::default()
+    };
+    cluster(5, 3).shape(shape).steady().run(async |net| {
+        let client = net.client().await?;
+        for n in 0..16 {
+            insist(&net, async || client.put(format!("k{n}"), "1").await).await;
+        }
+        net.sleep(5 * SECOND).await;
+        let (mut mirror, mut token) = (Mirror::default(), None::<ChangeToken>);
+        // Each visit takes one event, and brings a new key until the nodes change.
+        for visit in 0..60 {
+            if visit == 11 {
+                assert_eq!(mirror.values.len(), 10);
+                let shown = mirror.values.keys().next().expect("there are ten");
+                client.delete(shown.to_bytes()).await?;
+                net.add_node().await?;
+            }
+            let request = client.watch_prefix("k").initial().resume(token.take());
+            let mut watch = request.await?;
+            if let Ok(Some(event)) = timeout(5 * SECOND, watch.next()).await {
+                mirror.apply(event?);
+            }
+            let text = watch.token().to_string();
+            assert!(text.len() < 1_000, "{text}");
+            token = Some(text.parse()?);
+        }
+        assert_eq!(mirror.values, stored(&client, "k").await?);
         Ok(())
     });
 }

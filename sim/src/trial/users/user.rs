@@ -47,7 +47,7 @@ pub(in crate::trial) struct User {
     is_demanding: bool,
     /// The wrong time that all nodes had reached at the last answer, if they have adopted one.
     told: Millis,
-    random: Random,
+    pub(super) random: Random,
 }
 
 impl User {

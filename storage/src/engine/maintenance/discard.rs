@@ -43,7 +43,7 @@ impl Engine {
         let mut maintenance = self.maintenance.lock().expect("maintenance does not panic");
         self.check_poison()?;
         let prefix = |&(partition, keyspace)| prefix(keyspace, partition);
-        let pairs: Vec<Prefix> = pairs.iter().map(prefix).collect();
+        let (named, pairs) = (pairs, Vec::from_iter(pairs.iter().map(prefix)));
         let before = self.view().discards.clone();
         if whole.is_empty() && pairs.iter().all(|pair| before.pairs.contains_key(pair)) {
             return Ok(());
@@ -57,8 +57,9 @@ impl Engine {
             listed => listed?,
         }
         maintenance.freezes_at_discard = Some(self.view().freezes);
-        let keys = pairs.iter().map(|pair| self.memtable.discard(pair));
-        subtract(&self.keys, keys.sum());
+        let keys = Vec::from_iter(pairs.iter().map(|pair| self.memtable.discard(pair)));
+        subtract(&self.keys, keys.iter().sum());
+        self.forget_names(named.iter().copied().zip(keys), whole);
         Ok(())
     }
 

@@ -22,6 +22,7 @@ impl Engine {
     pub fn maintain(&self, slice_bytes: u64) -> Result<bool, WriteError> {
         let maintenance = &mut *self.maintenance.lock().expect("maintenance does not panic");
         self.check_poison()?;
+        let is_naming = self.names_step(slice_bytes);
         let flushes = self.counters.flushes.load(Ordering::Relaxed);
         let step = self.maintenance_step(maintenance, slice_bytes);
         self.pace.set_merged(self.handoff.merged_bytes());
@@ -50,7 +51,7 @@ impl Engine {
             }
         };
         self.wake_compaction();
-        more.map(|more| more || self.handoff.is_begun() && !self.wants_compaction())
+        more.map(|more| more || is_naming || self.handoff.is_begun() && !self.wants_compaction())
     }
 
     /// Lets new tables forget promises from before this time, where a register no longer needs them
@@ -71,6 +72,7 @@ impl Engine {
             || self.backlog.is_reclaim_due.load(Ordering::Relaxed)
             || self.backpressure.has_too_much_garbage()
             || self.suspicion.is_unmarked()
+            || self.names.is_due.load(Ordering::Relaxed)
     }
 
     fn is_at_work(&self, maintenance: &Maintenance) -> bool {

@@ -11,6 +11,7 @@ pub(crate) mod flush;
 pub(crate) mod garbage;
 pub(crate) mod job;
 pub(crate) mod maintain;
+pub(crate) mod naming;
 pub(crate) mod scrub;
 pub(crate) mod scrub_place;
 pub(crate) mod snapshot;

@@ -11,6 +11,7 @@ pub(crate) mod get;
 pub(crate) mod leaves;
 pub(crate) mod listed;
 pub(crate) mod load;
+pub(crate) mod named;
 pub(crate) mod occupancy;
 pub(crate) mod peek;
 pub(crate) mod pin;

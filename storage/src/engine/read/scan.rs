@@ -19,6 +19,7 @@ use crate::index::shard::Copied;
 use crate::index::view::View;
 use crate::key::{KeyRef, Prefix, encode_key, prefix, split_key};
 use crate::place::Position;
+use crate::table::Access;
 
 /// How many memtable entries a scan copies under one lock at first. The number doubles with each
 /// step.
@@ -26,6 +27,8 @@ const SCAN_STEP: usize = 16;
 const MAX_SCAN_STEP: usize = 256;
 /// A scan that must not wait gives up after passing over this many forgotten keys.
 const MAX_SKIPS: usize = 256;
+/// Up to this limit, such a scan of one partition uses the block cache.
+const SHORT_SCAN: usize = 64;
 
 impl Engine {
     /// Visits keys in the order of partition and key, until `visit` returns `false` or `limit` keys
@@ -94,8 +97,10 @@ impl Engine {
             Scope::After(position) => Some((position, prefix(range.first), prefix(range.last))),
             Scope::All | Scope::Pinned(_) => None,
         };
+        let is_short = range.first == range.last && limit <= SHORT_SCAN && wait == Wait::Never;
+        let cache = is_short.then(|| self.blocks.clone());
         let mut below = Below {
-            wait,
+            access: Access { wait, cache },
             changed_after,
             kept: None,
         };
@@ -128,7 +133,7 @@ impl Engine {
         let mut from = Bytes::from(full(start));
         let prefix: Prefix = *from.first_chunk().expect("partition and keyspace");
         let mut step = SCAN_STEP;
-        let mut skips = if below.wait == Wait::Never {
+        let mut skips = if below.access.wait == Wait::Never {
             MAX_SKIPS
         } else {
             usize::MAX
@@ -364,7 +369,7 @@ struct Newer {
 /// A scan's place in what lies below the memtable. It is kept from step to step while the view
 /// stays the same.
 struct Below {
-    wait: Wait,
+    access: Access,
     /// The arguments of [`View::changed_after`], if only that part is wanted.
     changed_after: Option<(Position, Prefix, Prefix)>,
     kept: Option<(Arc<View>, Merging)>,
@@ -385,10 +390,10 @@ impl Below {
         if !self.kept.as_ref().is_some_and(is_good) {
             let part = self.changed_after.as_ref();
             let part = part.map(|(after, first, last)| view.changed_after(*after, first, last));
-            let merging = part
-                .as_ref()
-                .unwrap_or(&view)
-                .sources(from, None, self.wait)?;
+            let merging =
+                part.as_ref()
+                    .unwrap_or(&view)
+                    .sources(from, None, self.access.clone())?;
             self.kept = Some((view, merging));
         }
         let (_, merging) = self.kept.as_mut().expect("just put there");

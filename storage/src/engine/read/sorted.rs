@@ -26,7 +26,7 @@ use crate::table::{Block, BlockCursor, Table};
 /// Maximum number of memtable entries that are looked at under one lock.
 const SLOTS_AT_ONCE: u32 = 1024;
 /// Maximum memory of the entries of one call.
-const KEPT_BYTES: usize = 2 << 20;
+pub(super) const KEPT_BYTES: usize = 2 << 20;
 /// The [gaps](Gaps) of fewer partitions are not worth their space.
 const LEAST_FOR_GAPS: usize = 16;
 
@@ -52,7 +52,7 @@ pub struct SortedRange<'a> {
 
 impl SortedRange<'_> {
     /// Returns the lowest key of the range, and the key before which it ends.
-    fn bounds(&self) -> (Vec<u8>, Vec<u8>) {
+    pub(super) fn bounds(&self) -> (Vec<u8>, Vec<u8>) {
         let mut low = self.start.max(self.prefix).to_vec();
         // This is above every key with the prefix, and below all other keys above it.
         let mut high = [self.prefix, &[u8::MAX; Key::MAX_LEN + 1]].concat();

@@ -20,8 +20,8 @@ use crate::table::marker::MARKER;
 
 impl Engine {
     /// Finds a key's newest entry and calls `decide` with it while the key's shard is locked. To
-    /// replace the entry, `decide` changes `entry` and returns its encoding. That is in place
-    /// before any other thread sees the key. Otherwise `entry` is left with what was found.
+    /// replace the entry, `decide` changes `entry` and encodes it into an empty buffer. That is in
+    /// place before any other thread sees the key. Otherwise `entry` is left with what was found.
     ///
     /// Reads tables, if necessary, before the lock is taken. `found` is what another thread has
     /// read from them.
@@ -32,7 +32,7 @@ impl Engine {
         mut found: Option<Found>,
         wait: Wait,
         entry: &mut Entry,
-        decide: impl FnOnce(&Indexed<'_>, &mut Entry) -> Result<Option<Vec<u8>>, WriteError>,
+        decide: impl FnOnce(&Indexed<'_>, &mut Entry, &mut Vec<u8>) -> Result<(), WriteError>,
     ) -> Result<(), WriteError> {
         let full = FullKey::new(key);
         loop {
@@ -41,6 +41,7 @@ impl Engine {
             std::hint::black_box(shard.cache.touch(full.hash, 0));
             let slot = shard.find(full.hash, full.bytes());
             let view;
+            let mut new = std::mem::take(&mut shard.buffer);
             let (body, position) = if let Some(slot) = slot {
                 (Some(shard.body(slot)), shard.position(slot))
             } else if let Some(cached) = shard.cache.find(full.hash, full.bytes()) {
@@ -70,11 +71,14 @@ impl Engine {
             let indexed = decoded.as_ref().map_err(|bad| self.malformed(key, *bad))?;
             entry.register = indexed.register;
             entry.position = position;
-            if let Some(body) = decide(indexed, entry)? {
+            decide(indexed, entry, &mut new)?;
+            if !new.is_empty() {
                 let old = indexed.register;
                 let (full, change) = ((full.hash, full.bytes()), (&old, &entry.register));
-                self.install(shard, slot, full, change, &body, entry.position);
+                self.install(shard, slot, full, change, &new, entry.position);
+                new.clear();
             }
+            shard.buffer = new;
             return Ok(());
         }
     }
@@ -90,15 +94,17 @@ impl Engine {
             None,
             Wait::Allowed,
             &mut Entry::default(),
-            |indexed, entry| {
+            |indexed, entry, body| {
                 edit(&mut entry.register);
-                let (register, mut body) = (entry.register, Vec::new());
-                Indexed {
-                    register,
-                    ..*indexed
+                let register = entry.register;
+                if register != indexed.register {
+                    Indexed {
+                        register,
+                        ..*indexed
+                    }
+                    .encode(body);
                 }
-                .encode(&mut body);
-                Ok((register != indexed.register).then_some(body))
+                Ok(())
             },
         )
     }
@@ -120,8 +126,12 @@ impl Engine {
         );
         self.segments.account(old, new, || self.may_miscount());
         match (old.is_absent(), new.is_absent()) {
-            (true, false) => count(&self.keys, 1),
+            (true, false) => {
+                count(&self.keys, 1);
+                self.names.note(full, None);
+            }
             (false, true) => {
+                self.names.note(full, Some(position));
                 subtract(&self.keys, 1);
                 count(&self.backlog.forgotten, 1);
                 self.backlog.has_forgotten.store(true, Ordering::Relaxed);

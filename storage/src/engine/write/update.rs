@@ -106,13 +106,13 @@ impl Engine {
         rule: impl FnOnce(&Register<Place>) -> (R, Option<Change>),
     ) -> Result<Updated<R>, WriteError> {
         let (mut wake, mut reply, mut entry) = (false, None, Entry::default());
-        let updated = self.replace_entry(key, found, wait, &mut entry, |indexed, entry| {
+        let updated = self.replace_entry(key, found, wait, &mut entry, |indexed, entry, body| {
             let old = &indexed.register;
             let (answer, change) = rule(old);
             reply = Some(answer);
             let Some(change) = change else {
                 entry.position = self.shown_position(entry);
-                return Ok(None);
+                return Ok(());
             };
             let head = record.head().filter(|_| change.takes_record());
             // A change that could not be replayed must not reach the log.
@@ -148,13 +148,11 @@ impl Engine {
             let is_inline = held.is_some() && place.is_inline();
             let mut indexed = *indexed;
             indexed.apply(change, held, stored_at, is_inline.then(|| frame.body()));
-            let inline_len = if place.is_inline() { place.len } else { 0 };
-            let mut body = Vec::with_capacity(96 + inline_len as usize);
-            indexed.encode(&mut body);
+            indexed.encode(body);
             entry.register = indexed.register;
             entry.position = position;
             count(&self.counters.writes, 1);
-            Ok(Some(body))
+            Ok(())
         });
         if wake {
             self.log.announce();

@@ -6,6 +6,7 @@ use dunlin_protocol::{Epoch, KeyspaceId, Millis, NodeId, Now, Outcome, Status, T
 
 use super::Node;
 use crate::core::coordinator::Request;
+use crate::core::dispatch::RequestId;
 use crate::core::outbox::Outbox;
 use crate::core::repair::ChunkFetcher;
 use crate::core::replica::{Asker, refuse};
@@ -94,6 +95,14 @@ impl Node {
             PeerRequest::OperateAt(operation, terms) => {
                 let request = Request::decode(operation, Some(terms), &placement);
                 return self.serve_handed(judging, from, to, request, out);
+            }
+            PeerRequest::Register(call)
+                if to.request_id == RequestId::UNHEEDED.0
+                    && matches!(call.request, RegisterRequest::Commit { .. })
+                    && self.gossip.is_founded() =>
+            {
+                (self.replica).commit(judging.wall, &placement, &mut self.clock, &call);
+                None
             }
             PeerRequest::Register(_)
             | PeerRequest::Scan(_)

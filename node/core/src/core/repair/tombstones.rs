@@ -86,7 +86,7 @@ struct Batch {
     key_bytes: usize,
     surveys: Vec<Vec<Survey>>,
     /// The Drops, by the index of their key. This node's replica gets them last, and only those
-    /// that all others have answered. So the next pass nominates the rest again.
+    /// that all others have carried out. So the next pass nominates the rest again.
     drops: BTreeMap<usize, RegisterRequest>,
     /// The number of unanswered requests, and what follows them.
     open: usize,
@@ -108,7 +108,7 @@ enum Purpose {
     Nominate(Unit),
     Decisions(Unit),
     Survey { batch: u64 },
-    Drop { batch: u64, index: usize },
+    Drops { batch: u64, indexes: Vec<usize> },
     Settle,
 }
 
@@ -353,11 +353,11 @@ impl TombstoneCollector {
         }
     }
 
-    /// Takes a replica's answer to the Drop with this index, or else to the survey.
+    /// Takes a replica's answer to the Drops with these indexes, or else to the survey.
     fn take_answer(
         &mut self,
         id: u64,
-        index: Option<usize>,
+        indexes: Option<Vec<usize>>,
         node: NodeId,
         reply: Reply,
         cx: &mut JobContext<'_, '_>,
@@ -368,17 +368,24 @@ impl TombstoneCollector {
         let is_retried = is_overload(&reply) && batch.retries < MAX_RETRIES;
         batch.is_overloaded |= is_retried;
         batch.open -= 1;
-        match (index, reply) {
-            (Some(_), Reply::Answer(Answer::Reply(reply))) => {
-                let is_dropped = node == cx.me && matches!(reply, RegisterReply::Dropped);
-                if is_dropped && batch.has_decisions {
-                    Mark::DecisionCollected.meet();
-                } else if is_dropped {
-                    Mark::KeyCollected.meet();
-                    cx.counters.collected_keys += 1;
+        match (indexes, reply) {
+            (Some(indexes), reply) => {
+                let is_dropped = |at: usize| match &reply {
+                    Reply::Answer(Answer::Reply(RegisterReply::Dropped)) => true,
+                    Reply::Repair(RepairReply::Survey(it)) => it.get(at) == Some(&Survey::Absent),
+                    _ => false,
+                };
+                for (at, index) in indexes.iter().enumerate() {
+                    if !is_dropped(at) {
+                        batch.drops.remove(index);
+                    } else if node == cx.me && batch.has_decisions {
+                        Mark::DecisionCollected.meet();
+                    } else if node == cx.me {
+                        Mark::KeyCollected.meet();
+                        cx.counters.collected_keys += 1;
+                    }
                 }
             }
-            (Some(index), _) => drop(batch.drops.remove(&index)),
             (None, Reply::Repair(RepairReply::Survey(it))) if it.len() == batch.keys.len() => {
                 batch.surveys.push(it);
             }
@@ -401,15 +408,19 @@ fn is_overload(reply: &Reply) -> bool {
 }
 
 impl Batch {
-    fn send_surveys(&mut self, batch: u64, requests: &mut Requests<Purpose>, cx: &mut Context<'_>) {
-        (self.started_at, self.open) = (cx.now.wall, self.nodes.len());
-        self.surveys.clear();
-        let request = PeerRequest::Repair(RepairRequest::Survey(AskSurvey {
+    fn asked(&self, keys: Vec<Key>) -> AskSurvey {
+        AskSurvey {
             unit: self.unit,
             number: self.number,
             started_at: self.started_at,
-            keys: self.keys.clone(),
-        }));
+            keys,
+        }
+    }
+
+    fn send_surveys(&mut self, batch: u64, requests: &mut Requests<Purpose>, cx: &mut Context<'_>) {
+        (self.started_at, self.open) = (cx.now.wall, self.nodes.len());
+        self.surveys.clear();
+        let request = PeerRequest::Repair(RepairRequest::Survey(self.asked(self.keys.clone())));
         for node in &self.nodes {
             requests.send(*node, &request, Purpose::Survey { batch }, cx);
         }
@@ -436,12 +447,29 @@ impl Batch {
         cx: &mut Context<'_>,
     ) {
         let deadline = self.started_at + cx.times.op_lifetime;
-        for (&index, drop) in &self.drops {
-            let key = self.keys[index].clone();
-            let request = call(self.unit, self.number, key, deadline, drop.clone());
+        let mut messages = Vec::new();
+        if !cx.has_version(Version::BOOKKEEPING) {
+            for (&index, drop) in &self.drops {
+                let key = self.keys[index].clone();
+                let request = call(self.unit, self.number, key, deadline, drop.clone());
+                messages.push((request, vec![index]));
+            }
+        } else if !self.drops.is_empty() {
+            let named = |(index, drop): (&usize, &RegisterRequest)| match *drop {
+                RegisterRequest::Drop { ballot, stamp, .. } => {
+                    (self.keys[*index].clone(), (ballot, stamp))
+                }
+                _ => unreachable!("a survey leads to a Drop"),
+            };
+            let (keys, records) = self.drops.iter().map(named).unzip();
+            let request = PeerRequest::Repair(RepairRequest::Drops(self.asked(keys), records));
+            messages.push((request, self.drops.keys().copied().collect()));
+        }
+        for (request, indexes) in messages {
             for node in self.nodes.iter().filter(|node| is_asked(**node)) {
                 self.open += 1;
-                requests.send(*node, &request, Purpose::Drop { batch, index }, cx);
+                let indexes = indexes.clone();
+                requests.send(*node, &request, Purpose::Drops { batch, indexes }, cx);
             }
         }
     }
@@ -466,8 +494,8 @@ impl Job for TombstoneCollector {
             (Purpose::Survey { batch }, reply) => {
                 return self.take_answer(batch, None, asked.node, reply, cx);
             }
-            (Purpose::Drop { batch, index }, reply) => {
-                return self.take_answer(batch, Some(index), asked.node, reply, cx);
+            (Purpose::Drops { batch, indexes }, reply) => {
+                return self.take_answer(batch, Some(indexes), asked.node, reply, cx);
             }
             (Purpose::List, Reply::Read(JobRead::Aging(units))) => {
                 self.pass_at = now + cx.times.grace / PASSES_IN_GRACE;

@@ -16,7 +16,7 @@ use super::{Asker, Replica};
 /// How long a Commit waits at most for another change.
 const MAX_DELAY: Duration = Duration::from_millis(100);
 /// The recipient of replies that nobody waits for.
-const NOBODY: Asker = Asker::Own(0);
+pub(super) const NOBODY: Asker = Asker::Own(0);
 
 /// The part of the log that may hold Commits for which the log writer was not woken.
 #[derive(Clone, Copy)]

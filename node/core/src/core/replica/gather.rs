@@ -8,7 +8,7 @@ use dunlin_protocol::message::{
 };
 use dunlin_protocol::register::{RecordView, View, Want};
 use dunlin_protocol::{Content, Key, KeyspaceId, Millis, PartitionId, PartitionSet, Status};
-use dunlin_storage::{Entry, KeyRef, Position, ScanRange, SortedRange, Visited};
+use dunlin_storage::{Entry, KeyRef, NamedRange, Position, ScanRange, SortedRange, Visited, Wait};
 
 use super::carry_out::{Stop, check_deadline, other_number};
 use super::cold_read::{ColdRead, Work};
@@ -30,6 +30,12 @@ const SEEK_IN_KEYS: usize = 256;
 const STRIPPED_DISCOUNT: usize = 32;
 /// From this many partitions on, one sorted pass costs much less than a scan of each.
 const MANY_PARTITIONS: usize = 16;
+
+/// The node's thread reads a share itself if that is in memory, and has at most this size.
+const SHORT_KEYS: u32 = 128;
+const SHORT_BYTES: usize = 256 << 10;
+/// Up to this many keys in the range, a count asks the name index which partitions have any.
+const FEW_KEYS: usize = 4096;
 
 /// The gathers that a replica has taken on.
 pub(super) struct Gathers {
@@ -91,6 +97,8 @@ impl Gathers {
 pub(crate) struct Checked {
     /// Those for which the replica answers.
     held: PartitionSet,
+    /// The same, by the id under which the engine keeps them.
+    stored: Vec<(KeyspaceId, PartitionSet)>,
     suspect: PartitionSet,
     /// [`ReplicaConfig::max_tallied_keys`](super::ReplicaConfig::max_tallied_keys).
     max_tallied_keys: usize,
@@ -101,7 +109,7 @@ pub(crate) struct Checked {
 pub(crate) type GatherRead = Result<(Checked, Share, Position), PeerReplyBody>;
 
 impl Replica {
-    /// Takes on a gather. Returns a refusal, or `None` if the reply comes later.
+    /// Takes on a gather. Returns `None` if the reply comes later.
     pub(super) fn gather(
         &mut self,
         wall: Millis,
@@ -109,6 +117,13 @@ impl Replica {
         asker: Asker,
         gather: &Gather,
     ) -> Option<Answered> {
+        if let GatherTask::Keys { limit, .. } | GatherTask::Partitions { limit, .. } = gather.task
+            && limit <= SHORT_KEYS
+            && let Ok(checked) = self.check_gather(wall, placement, gather)
+            && let Ok((share, position)) = self.reading().share(gather, &checked)
+        {
+            return self.answer(asker, None, Ok((reply(&checked.suspect, share), position)));
+        }
         let taken = if self.gathers.running < MOST_RUNNING {
             let checked = self.check_gather(wall, placement, gather);
             checked.and_then(|checked| self.begin_gather(asker, gather.clone(), checked))
@@ -142,9 +157,7 @@ impl Replica {
         }
         let (Checked { mut suspect, .. }, share, position) = read?;
         suspect.insert_all(&self.check_gather(wall, placement, gather)?.suspect);
-        let suspect = suspect.encode();
-        let gathered = Box::new(Gathered { suspect, share });
-        Ok((PeerReplyBody::Gathered(gathered), position))
+        Ok((reply(&suspect, share), position))
     }
 
     fn begin_gather(
@@ -165,7 +178,7 @@ impl Replica {
     /// Checks a gather like a scan. A suspect partition does not keep the replica from answering
     /// for the others.
     fn check_gather(
-        &self,
+        &mut self,
         wall: Millis,
         placement: &Placement,
         gather: &Gather,
@@ -177,7 +190,11 @@ impl Replica {
             return Err(other_number(any, gather.number, placement.epoch()));
         }
         let (damaged, mut suspect) = (self.engine().suspect_partitions(), PartitionSet::default());
-        for partition in held.iter() {
+        let coverage = self.coverage(placement, gather.keyspace);
+        let is_plain = damaged.is_empty()
+            && coverage.number <= gather.epoch
+            && coverage.partitions.covers(&held);
+        for partition in held.iter().take_while(|_| !is_plain) {
             match self.check_held(placement, gather.keyspace, partition) {
                 Ok(number) if number > gather.epoch => {
                     return Err(other_number(partition, gather.epoch, number));
@@ -193,11 +210,21 @@ impl Replica {
         }
         held.take(&suspect);
         Ok(Checked {
+            stored: coverage.stored(&held),
             held,
             suspect,
             max_tallied_keys: self.config.max_tallied_keys,
         })
     }
+}
+
+fn reply(suspect: &PartitionSet, share: Share) -> PeerReplyBody {
+    let suspect = suspect.encode();
+    PeerReplyBody::Gathered(Box::new(Gathered { suspect, share }))
+}
+
+fn is_filtered(gather: &Gather) -> bool {
+    !(gather.prefix.is_empty() && gather.start.is_empty() && gather.end.is_empty())
 }
 
 fn decode(set: &[u8]) -> Result<PartitionSet, PeerReplyBody> {
@@ -208,11 +235,14 @@ fn decode(set: &[u8]) -> Result<PartitionSet, PeerReplyBody> {
 impl Reading<'_> {
     /// Reads the replica's share. Waits for the disk.
     pub(super) fn gather(&self, gather: &Gather, checked: Checked) -> GatherRead {
-        let holdings = &self.store.holdings;
-        let stored = |partition| (partition, holdings.stored(gather.keyspace, partition));
-        let partitions: Vec<_> = checked.held.iter().map(stored).collect();
+        let (share, position) = self.share(gather, &checked).map_err(Unread::into_refusal)?;
+        Ok((checked, share, position))
+    }
+
+    fn share(&self, gather: &Gather, checked: &Checked) -> Result<(Share, Position), Unread> {
+        let decode = |set| decode(set).map_err(Unread::Refused);
         let range = SortedRange {
-            partitions: &partitions,
+            partitions: &[],
             keyspace: gather.keyspace,
             is_reverse: false,
             after: None,
@@ -220,7 +250,7 @@ impl Reading<'_> {
             start: &gather.start,
             end: &gather.end,
         };
-        let read = match &gather.task {
+        match &gather.task {
             GatherTask::Keys {
                 direction,
                 after,
@@ -235,7 +265,7 @@ impl Reading<'_> {
                     ..range
                 };
                 self.first_keys(
-                    range,
+                    (range, &checked.stored),
                     &decode(with_values)?,
                     *attributes_only,
                     *limit,
@@ -246,40 +276,64 @@ impl Reading<'_> {
                 with_values,
                 limit,
                 limit_bytes,
-            } => self.by_partition(gather, range, &decode(with_values)?, *limit, *limit_bytes),
-            GatherTask::Tallies { wall } => self.tallies(gather, &checked, *wall),
-        };
-        let (share, position) = read.map_err(Unread::into_refusal)?;
-        Ok((checked, share, position))
+            } => {
+                let (with_values, limits) = (decode(with_values)?, (*limit, *limit_bytes));
+                self.by_partition(gather, (range, checked), &with_values, limits)
+            }
+            GatherTask::Tallies { wall } => {
+                let range = NamedRange::new(range, &checked.stored);
+                let few = || self.store.engine.partitions_with(range, FEW_KEYS);
+                let few = is_filtered(gather).then(few).flatten();
+                self.tallies(
+                    gather,
+                    few.as_ref().unwrap_or(&checked.held),
+                    checked,
+                    *wall,
+                )
+            }
+        }
     }
 
     /// Reads the first keys in the order of partition and key.
     fn by_partition(
         &self,
         gather: &Gather,
-        range: SortedRange<'_>,
+        (range, checked): (SortedRange<'_>, &Checked),
         with_values: &PartitionSet,
-        limit: u32,
-        limit_bytes: u32,
+        (limit, limit_bytes): (u32, u32),
     ) -> Result<(Share, Position), Unread> {
-        let partitions = range.partitions;
-        if partitions.len() >= MANY_PARTITIONS
-            && let (
-                Share::Keys {
-                    mut entries,
-                    upto: None,
+        if checked.held.len() >= MANY_PARTITIONS {
+            // A scan of everything is no reason to index the names.
+            let pair = |it| (it, self.store.holdings.stored(gather.keyspace, it));
+            let is_listed = |_: &_| !is_filtered(gather) && self.wait == Wait::Allowed;
+            let partitions = &Vec::from_iter(checked.held.iter().take_while(is_listed).map(pair));
+            let named = if is_filtered(gather) {
+                &checked.stored[..]
+            } else {
+                &[]
+            };
+            let range = (
+                SortedRange {
+                    partitions,
+                    ..range
                 },
-                position,
-            ) = self.first_keys(range, with_values, false, limit, limit_bytes)?
-        {
-            entries.sort_by_key(|entry| entry.partition);
-            return Ok((
+                named,
+            );
+            let mut first = self.first_keys(range, with_values, false, limit, limit_bytes)?;
+            if let (
                 Share::Keys {
                     entries,
                     upto: None,
                 },
-                position,
-            ));
+                _,
+            ) = &mut first
+            {
+                entries.sort_by_key(|entry| entry.partition);
+                return Ok(first);
+            }
+        }
+        if self.wait == Wait::Never {
+            return Err(Unread::Cold);
         }
         let mut scan = ReplicaScan {
             keyspace: gather.keyspace,
@@ -299,7 +353,7 @@ impl Reading<'_> {
             hides_internal: true,
         };
         let (mut entries, mut upto, mut position) = (Vec::new(), None, Position::default());
-        for &(partition, _) in partitions {
+        for partition in checked.held.iter() {
             (scan.first, scan.last) = (partition, partition);
             let has_value = with_values.contains(partition);
             scan.want = if has_value { Want::VALUE } else { Want::HEAD };
@@ -316,9 +370,10 @@ impl Reading<'_> {
         Ok((Share::Keys { entries, upto }, position))
     }
 
+    /// Reads the first keys of the `named` partitions, or else of those that the range lists.
     fn first_keys(
         &self,
-        range: SortedRange<'_>,
+        (range, named): (SortedRange<'_>, &[(KeyspaceId, PartitionSet)]),
         with_values: &PartitionSet,
         attributes_only: bool,
         limit: u32,
@@ -345,8 +400,15 @@ impl Reading<'_> {
             found.push((place, *visited.entry, want, inline));
             true
         };
-        let upto = self.store.engine.scan_sorted(range, limit, visit);
+        let engine = &self.store.engine;
+        let upto = match range.partitions {
+            [] => engine.scan_named(NamedRange::new(range, named), limit, self.wait, visit),
+            _ => engine.scan_sorted(range, limit, visit),
+        };
         let upto = upto.map_err(|error| self.unread(&error))?;
+        if self.wait == Wait::Never && bytes > SHORT_BYTES {
+            return Err(Unread::Cold);
+        }
         let mut entries = Vec::with_capacity(found.len());
         for ((partition, key), entry, want, inline) in found {
             let key = valid_key(key)?;
@@ -387,10 +449,10 @@ impl Reading<'_> {
     fn tallies(
         &self,
         gather: &Gather,
+        partitions: &PartitionSet,
         checked: &Checked,
         wall: Millis,
     ) -> Result<(Share, Position), Unread> {
-        let partitions = &checked.held;
         let (mut tallies, mut upto) = (Vec::new(), None);
         let (mut work, mut position) = (0, Position::default());
         for partition in partitions.iter() {

@@ -17,7 +17,7 @@ use super::refuse;
 /// The file that keeps the cursors of catch-up.
 pub(crate) const CURSORS: &str = "CURSORS";
 /// Maximum number of keys in a page of changes, and in a survey.
-const PAGE_KEYS: usize = 128;
+pub(super) const PAGE_KEYS: usize = 128;
 /// The size in bytes at which a page of changes is full.
 const PAGE_BYTES: usize = 128 << 10;
 /// Larger values are not part of a page, because the receiver may have them.

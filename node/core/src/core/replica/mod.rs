@@ -13,6 +13,7 @@ mod carry_out;
 mod cold_read;
 mod collector;
 mod commits;
+mod coverage;
 mod cuts;
 mod damage;
 mod disk_queue;
@@ -40,7 +41,7 @@ mod watchers;
 pub(crate) use batch::takes_batches;
 pub(crate) use bulk::IngestCall;
 pub use cold_read::{ColdRead, ReadDone};
-pub(crate) use cold_read::{Done, Work};
+pub(crate) use cold_read::{Done, Work, record_of};
 pub use collector::CollectorConfig;
 pub(crate) use cuts::MAX_SPANS;
 pub(crate) use damage::{CHUNKS, Inspected, Inspection, Rechecked, Restoration};
@@ -49,15 +50,17 @@ pub(crate) use feed::{FeedRead, FeedWork};
 pub(crate) use listing::{CURSORS, JobRead, JobWork, Nominated, SMALL_VALUE};
 pub(crate) use watchers::Interest;
 
-use std::collections::BTreeSet;
-use std::sync::Arc;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use dunlin_membership::Placement;
-use dunlin_protocol::message::{PeerReplyBody, PeerRequest, RegisterCall, ReplicaScan};
+use dunlin_protocol::message::{
+    PeerReplyBody, PeerRequest, RegisterCall, RepairRequest, ReplicaScan,
+};
 use dunlin_protocol::{
     ChunkKey, HybridClock, Key, KeyspaceId, Millis, NodeId, PartitionId, RecordHead, Stamp, Status,
-    Tick, Times,
+    Tick, Times, Topology,
 };
 use dunlin_storage::{Engine, Found, Position};
 
@@ -66,6 +69,7 @@ use crate::core::reply_to::ReplyTo;
 use crate::core::shares::fits;
 use carry_out::Stop;
 use commits::DeferredCommits;
+use coverage::Coverage;
 use cuts::Cuts;
 use damage::ChunkAudit;
 use disk_queue::DiskQueue;
@@ -107,6 +111,8 @@ pub(crate) struct Replica {
     pub(crate) reclaimer: Reclaimer,
     pub(crate) audit: ChunkAudit,
     gathers: Gathers,
+    /// The coverage of scanned keyspaces, and the topology for which it holds.
+    coverages: (Weak<Topology>, BTreeMap<KeyspaceId, Arc<Coverage>>),
     /// Damaged partitions that begin anew as soon as the engine has given up what they had.
     renewed: BTreeSet<PartitionId>,
     pub(crate) cuts: Cuts,
@@ -180,6 +186,7 @@ impl Replica {
             reclaimer: Reclaimer::new(config.collector, times.max_clock_skew),
             audit: ChunkAudit::default(),
             gathers: Gathers::default(),
+            coverages: Default::default(),
             renewed: BTreeSet::new(),
             cuts: Cuts::new(reserve),
             inventory: Inventory::default(),
@@ -208,6 +215,7 @@ impl Replica {
             stored(before) == stored(&holdings)
         });
         self.store.holdings = holdings;
+        self.coverages.1.clear();
         self.replaced.take_over(self.cuts.reserve);
     }
 
@@ -217,11 +225,12 @@ impl Replica {
         self.renewed = partitions;
     }
 
-    /// Lets the storage engine forget old promises (Purge in docs/protocol.md 1.3). `wall` is the
-    /// confirmed time.
+    /// Lets the storage engine forget old promises (Purge in docs/protocol.md 1.3) and unused name
+    /// indexes. `wall` is the confirmed time.
     pub(crate) fn forget_promises(&self, wall: Millis) {
         let before = wall.minus(self.times.grace);
         self.store.engine.forget_promises_before(before);
+        self.store.engine.note_time(wall);
     }
 
     /// Number of replies that wait for the disk.
@@ -252,6 +261,10 @@ impl Replica {
             PeerRequest::Batch(call) => self.call_batch(wall, placement, clock, asker, call),
             PeerRequest::Gather(gather) => self.gather(wall, placement, asker, gather),
             PeerRequest::FindEmpty(asked) => self.find_empty(placement, asker, asked),
+            PeerRequest::Repair(RepairRequest::Drops(asked, records)) => {
+                let dropped = self.drop_keys(wall, placement, clock, asked, records);
+                self.answer(asker, None, dropped)
+            }
             PeerRequest::Repair(request) => self.repair(wall, placement, asker, request),
             PeerRequest::Topology { .. }
             | PeerRequest::Found { .. }

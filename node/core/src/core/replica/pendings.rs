@@ -4,11 +4,12 @@
 //! So a cut vouches only for the time before the oldest of them.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::ops::Bound;
 
 use dunlin_protocol::message::Unit;
 use dunlin_protocol::register::Register;
 use dunlin_protocol::{Ballot, Key, Tick};
+use hashbrown::HashTable;
+use twox_hash::XxHash3_64;
 
 /// Maximum number of keys that are tracked. The engine is asked for the others later.
 const MAX_TRACKED: usize = 16_384;
@@ -16,9 +17,24 @@ const MAX_TRACKED: usize = 16_384;
 /// The keys of this replica that have a pending proposal.
 #[derive(Default)]
 pub(crate) struct Pendings {
-    keys: BTreeMap<(Unit, Key), Waiting>,
+    /// The hash has no random seed, so the order is the same in each run of a simulation.
+    keys: HashTable<Tracked>,
     /// Units that may have other pending proposals, of any age, and how often that was noted.
     unknown: BTreeMap<Unit, u64>,
+}
+
+struct Tracked {
+    hash: u64,
+    place: (Unit, Key),
+    waiting: Waiting,
+}
+
+fn hash_of(unit: Unit, key: &Key) -> u64 {
+    XxHash3_64::oneshot(key.as_bytes()) ^ u64::from(unit.keyspace.0)
+}
+
+fn is_at(hash: u64, unit: Unit, key: &Key) -> impl Fn(&Tracked) -> bool {
+    move |it| it.hash == hash && it.place.0 == unit && it.place.1 == *key
 }
 
 /// A key that waits for a record of some ballot, or of a higher one.
@@ -40,9 +56,11 @@ impl Pendings {
         if pending.is_none() && self.keys.is_empty() {
             return;
         }
-        let place = (unit, key.clone());
+        let hash = hash_of(unit, key);
         let Some(pending) = pending else {
-            self.keys.remove(&place);
+            if let Ok(tracked) = self.keys.find_entry(hash, is_at(hash, unit, key)) {
+                tracked.remove();
+            }
             return;
         };
         let fresh = |since| Waiting {
@@ -53,7 +71,8 @@ impl Pendings {
         };
         let is_full = self.keys.len() >= MAX_TRACKED;
         let is_unknown = self.unknown.contains_key(&unit);
-        match self.keys.get_mut(&place) {
+        let tracked = self.keys.find_mut(hash, is_at(hash, unit, key));
+        match tracked.map(|it| &mut it.waiting) {
             // A busy key always has a pending proposal. Each record moves its time on.
             Some(it) if register.ballot >= it.ballot => *it = fresh(it.replaced_at.unwrap_or(now)),
             Some(it) if pending > it.ballot => {
@@ -64,15 +83,22 @@ impl Pendings {
             None if is_full => self.doubt(unit),
             None => {
                 let since = Some(now).filter(|_| !is_unknown);
-                self.keys.insert(
-                    place,
-                    Waiting {
-                        since,
-                        ..fresh(now)
-                    },
-                );
+                let waiting = Waiting {
+                    since,
+                    ..fresh(now)
+                };
+                self.insert(hash, (unit, key.clone()), waiting);
             }
         }
+    }
+
+    fn insert(&mut self, hash: u64, place: (Unit, Key), waiting: Waiting) {
+        let tracked = Tracked {
+            hash,
+            place,
+            waiting,
+        };
+        self.keys.insert_unique(hash, tracked, |it| it.hash);
     }
 
     /// Notes that a unit may have pending proposals that are not tracked.
@@ -95,12 +121,15 @@ impl Pendings {
             return;
         }
         for (key, ballot) in keys {
-            self.keys.entry((unit, key)).or_insert(Waiting {
+            let waiting = Waiting {
                 ballot,
                 since: None,
                 is_fast: ballot.is_fast(),
                 replaced_at: None,
-            });
+            };
+            if !self.has(unit, &key) {
+                self.insert(hash_of(unit, &key), (unit, key), waiting);
+            }
         }
         if is_all && self.unknown.get(&unit) == Some(&mark) {
             self.unknown.remove(&unit);
@@ -109,13 +138,14 @@ impl Pendings {
 
     /// Forgets all units but these.
     pub(super) fn retain(&mut self, stays: impl Fn(Unit) -> bool) {
-        self.keys.retain(|(unit, _), _| stays(*unit));
+        self.keys.retain(|it| stays(it.place.0));
         self.unknown.retain(|unit, _| stays(*unit));
     }
 
     /// Whether a key is known to have a pending proposal.
     pub(crate) fn has(&self, unit: Unit, key: &Key) -> bool {
-        self.keys.contains_key(&(unit, key.clone()))
+        let hash = hash_of(unit, key);
+        self.keys.find(hash, is_at(hash, unit, key)).is_some()
     }
 
     /// Whether some pending proposals may not be tracked.
@@ -125,14 +155,14 @@ impl Pendings {
 
     /// Returns the keys after this one, in order.
     pub(crate) fn after(&self, last: Option<(Unit, Key)>) -> impl Iterator<Item = &(Unit, Key)> {
-        let start = last.map_or(Bound::Unbounded, Bound::Excluded);
-        self.keys.range((start, Bound::Unbounded)).map(|(it, _)| it)
+        let places = self.keys.iter().map(|it| &it.place);
+        BTreeSet::from_iter(places.filter(|it| Some(*it) > last.as_ref())).into_iter()
     }
 
     /// Returns the units that may have a fast pending proposal.
     pub(crate) fn fast_units(&self) -> BTreeSet<Unit> {
-        let fast = self.keys.iter().filter(|(_, it)| it.is_fast);
-        fast.map(|((unit, _), _)| unit)
+        let fast = self.keys.iter().filter(|it| it.waiting.is_fast);
+        fast.map(|it| &it.place.0)
             .chain(self.unknown.keys())
             .copied()
             .collect()
@@ -141,7 +171,7 @@ impl Pendings {
     /// The keys, and since when each has waited, if that is known.
     pub(crate) fn iter(&self) -> impl Iterator<Item = (Unit, &Key, Option<Tick>)> {
         let keys = self.keys.iter();
-        keys.map(|((unit, key), it)| (*unit, key, it.since))
+        keys.map(|it| (it.place.0, &it.place.1, it.waiting.since))
     }
 
     /// Returns the units that may have a pending proposal from before `limit`, and when the oldest

@@ -3,11 +3,17 @@
 use std::time::Duration;
 
 use dunlin_membership::Placement;
-use dunlin_protocol::message::{AskChanges, PeerReplyBody, RepairRequest, Unit};
-use dunlin_protocol::{Epoch, KeyspaceId, Millis, Status, Tick, Times};
+use dunlin_protocol::message::{
+    AskChanges, AskSurvey, PeerReplyBody, RegisterCall, RepairReply, RepairRequest, Unit,
+};
+use dunlin_protocol::register::{RegisterReply, RegisterRequest, Survey};
+use dunlin_protocol::{Ballot, Epoch, HybridClock, KeyspaceId, Millis, Stamp, Status, Tick, Times};
+use dunlin_storage::Position;
 
 use super::carry_out::{Stop, lost, other_number};
+use super::commits::NOBODY;
 use super::dropped::rounding;
+use super::listing::PAGE_KEYS;
 use super::{Answered, Asker, Replica, Work, refuse};
 
 /// Tombstones that stay for longer than this stay for ever, and sums of times do not overflow.
@@ -101,6 +107,47 @@ impl Replica {
             },
         };
         self.answer(asker, None, answer)
+    }
+
+    /// Carries out the Drops of a collector, each like a single call.
+    pub(super) fn drop_keys(
+        &mut self,
+        wall: Millis,
+        placement: &Placement,
+        clock: &mut HybridClock,
+        asked: &AskSurvey,
+        records: &[(Ballot, Stamp)],
+    ) -> Result<(PeerReplyBody, Position), Stop> {
+        let (mut left, mut upto) = (Vec::new(), Position::ZERO);
+        let started_at = asked.started_at;
+        for (key, &(ballot, stamp)) in asked.keys.iter().zip(records).take(PAGE_KEYS) {
+            let call = RegisterCall {
+                keyspace: asked.unit.keyspace,
+                partition: asked.unit.partition,
+                key: key.clone(),
+                number: asked.number,
+                deadline: started_at + self.times.op_lifetime,
+                request: RegisterRequest::Drop {
+                    ballot,
+                    stamp,
+                    started_at,
+                },
+                deletes: false,
+            };
+            left.push(
+                match self.carry_out(wall, placement, clock, NOBODY, &call, None) {
+                    Ok((PeerReplyBody::Register(RegisterReply::Dropped), position)) => {
+                        upto = upto.max(position);
+                        Survey::Absent
+                    }
+                    Ok(_) => Survey::Kept,
+                    // The key is dropped later, and the next pass finds that out.
+                    Err(Stop::Cold(work)) => self.defer(work).map(|()| Survey::Kept)?,
+                    Err(refused) => return Err(refused),
+                },
+            );
+        }
+        Ok((PeerReplyBody::Repair(RepairReply::Survey(left)), upto))
     }
 
     /// Checks a request before and after it reads the disk.

@@ -17,9 +17,9 @@ use crate::core::coordinator::{Context, Coordinator, Reply, RequestId, reply};
 
 /// How much longer a node may take for tallies, before another one is asked.
 const TALLY_ALLOWANCE: Duration = Duration::from_millis(300);
-/// A node is asked for a quarter more than its part of a page, and for this many keys. Keys are
-/// spread by chance, and some are deleted.
-const SPARE_KEYS: usize = 16;
+/// A node is asked for a sixteenth more than its part of a page, and for this many keys, because
+/// some are deleted.
+const SPARE_KEYS: usize = 4;
 /// In later rounds of a page, a node is asked for this many times its part. With more, a large
 /// cluster would send more keys than the coordinator should merge at once.
 const LATER_BOOST: usize = 4;
@@ -82,13 +82,11 @@ impl Coordinator {
             } => {
                 // The shares of all nodes together should not be much larger than the page.
                 let all = usize::from(round.last.0 - round.first.0) + 1;
-                let part = partitions
-                    .iter()
-                    .count()
-                    .saturating_mul(scan.boost)
-                    .min(all);
+                let part = partitions.len().saturating_mul(scan.boost).min(all);
                 let part_of = |whole: usize| (whole as u64 * part as u64 / all as u64) as usize;
-                let keys = part_of(*limit as usize) * 5 / 4 + SPARE_KEYS;
+                let keys = part_of(*limit as usize);
+                // Keys are spread by chance. This allows for three standard deviations.
+                let keys = keys + 3 * (keys - part_of(keys)).isqrt() + keys / 16 + SPARE_KEYS;
                 let bytes = (2 * part_of(PAGE_BYTES)).min(free / (2 * round.nodes.len()));
                 let with_values = with_values.encode();
                 let limit = (keys as u32).min(PAGE_ENTRIES);
@@ -253,38 +251,35 @@ fn plan_round(
     cx: &Context<'_>,
 ) -> Result<Round, Outcome> {
     let keyspace = scan.request.keyspace;
-    let (mut groups, mut group_of) = (Vec::<PartitionGroup>::new(), BTreeMap::new());
-    let (mut nodes, mut source_of) = (Vec::<NodeId>::new(), BTreeMap::new());
+    let unknown = || Outcome::of(Status::UnknownKeyspace);
+    let (mut groups, mut nodes) = (Vec::new(), Vec::<NodeId>::new());
     let (mut highest, mut hedge_after) = (Epoch(0), Duration::ZERO);
-    for partition in (first.0..=last.0).map(PartitionId) {
-        let list = cx.placement.preference_list(keyspace, partition);
-        let list = list.ok_or_else(|| Outcome::of(Status::UnknownKeyspace))?;
-        // Partitions with the same replicas share their list. Its address decides no order.
-        let group = *group_of
-            .entry(std::ptr::from_ref(list))
-            .or_insert(groups.len());
-        if group == groups.len() {
-            let target = Selection::of(keyspace, Access::Read, &scan.options, list, cx)?.target(
-                list,
-                scan.deadline,
-                cx,
-            );
-            let (order, speculate_after) = plan_read(&target, list, cx);
-            (highest, hedge_after) = (highest.max(list.number), hedge_after.max(speculate_after));
-            let source = |node: &NodeId| {
-                *source_of.entry(*node).or_insert_with(|| {
-                    nodes.push(*node);
-                    nodes.len() - 1
-                })
-            };
-            groups.push(PartitionGroup {
-                partitions: Vec::new(),
-                target,
-                order,
-                sources: list.nodes.iter().map(source).collect(),
-            });
-        }
-        groups[group].partitions.push(partition);
+    let mut source_of = BTreeMap::new();
+    for group in cx.placement.groups(keyspace).ok_or_else(unknown)? {
+        let all = &group.partitions;
+        let wanted = all.partition_point(|it| *it < first)..all.partition_point(|it| *it <= last);
+        let partitions = all[wanted].to_vec();
+        let Some(any) = partitions.first() else {
+            continue;
+        };
+        let list = cx.placement.preference_list(keyspace, *any);
+        let list = list.ok_or_else(unknown)?;
+        let selection = Selection::of(keyspace, Access::Read, &scan.options, list, cx)?;
+        let target = selection.target(list, scan.deadline, cx);
+        let (order, speculate_after) = plan_read(&target, list, cx);
+        (highest, hedge_after) = (highest.max(group.number), hedge_after.max(speculate_after));
+        let source = |node: &NodeId| {
+            *source_of.entry(*node).or_insert_with(|| {
+                nodes.push(*node);
+                nodes.len() - 1
+            })
+        };
+        groups.push(PartitionGroup {
+            partitions,
+            target,
+            order,
+            sources: list.nodes.iter().map(source).collect(),
+        });
     }
     hedge_after += PARTITION_ALLOWANCE * (u32::from(last.0 - first.0) + 1);
     if goal == Goal::Counts {

@@ -6,6 +6,7 @@ use dunlin_protocol::message::{Commits, PeerRequest, RegisterCall};
 use dunlin_protocol::{NodeId, Tick};
 
 use crate::core::coordinator::{Context, Owner};
+use crate::core::replica::record_of;
 
 /// How long a Commit waits at most for another request to its node.
 const MAX_DELAY: Duration = Duration::from_millis(1);
@@ -24,12 +25,16 @@ impl CommitBatches {
         Owner::Proposer.number(0)
     }
 
-    /// Adds a Commit to its node's batch. The local replica gets it immediately.
+    /// Adds a Commit to its node's batch. The local replica gets it immediately, and one with a
+    /// record leaves alone.
     pub(super) fn push(&mut self, to: NodeId, call: RegisterCall, cx: &mut Context<'_>) {
         if to == cx.me {
             return cx
                 .replica
                 .commit(cx.now.wall, cx.placement, cx.clock, &call);
+        }
+        if record_of(&call.request).is_some() {
+            return cx.tell(to, &PeerRequest::Register(call));
         }
         if self.timer.is_none() {
             let at = *self.timer.insert(cx.now.tick + MAX_DELAY);

@@ -1,6 +1,6 @@
 //! [`SerialKeys`]: the proposers of this node, one for each key with serial operations.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, VecDeque};
 
 use dunlin_paxos::Proposer;
 use dunlin_protocol::register::{RegisterReply, RegisterRequest};
@@ -9,6 +9,7 @@ use dunlin_storage::KeyRef;
 
 use crate::core::coordinator::Context;
 use crate::core::coordinator::requests::Requests;
+use crate::core::numbered::Numbered;
 
 type Place = (KeyspaceId, Key);
 #[expect(clippy::disallowed_types, reason = "it is never iterated")]
@@ -28,8 +29,11 @@ pub(in crate::core::coordinator) struct SerialKey {
     /// The numbers in the ids of its requests, other than its own. The last is the present one. The
     /// others stay for the Commits that it awaits.
     names: Vec<u64>,
-    /// When it became idle, and its size then.
-    rests: Option<(Tick, usize)>,
+    /// Its size when it became idle, while it is.
+    rests: Option<usize>,
+    /// Whether it is among the candidates for eviction, and was used since it joined them.
+    is_listed: bool,
+    was_used: bool,
 }
 
 impl SerialKey {
@@ -47,6 +51,8 @@ impl SerialKey {
             operation_bytes: 0,
             names: Vec::new(),
             rests: None,
+            is_listed: false,
+            was_used: false,
         }
     }
 
@@ -92,12 +98,12 @@ impl SerialKey {
 /// round trip, and remembers operations that the record has forgotten.
 #[derive(Default)]
 pub(in crate::core::coordinator) struct SerialKeys {
-    keys: BTreeMap<u64, Box<SerialKey>>,
+    keys: Numbered<Box<SerialKey>>,
     numbers: Numbers,
     /// The proposers whose requests have another number than they.
     named: BTreeMap<u64, u64>,
-    /// The idle ones, the longest idle first.
-    idle: BTreeSet<(Tick, u64)>,
+    /// The candidates for eviction by the CLOCK algorithm. All idle ones are among them.
+    idle: VecDeque<u64>,
     idle_bytes: usize,
 }
 
@@ -152,28 +158,38 @@ impl SerialKeys {
     /// Notes that a proposer has something to do again.
     pub(super) fn wake(&mut self, number: u64) {
         if let Some(key) = self.keys.get_mut(&number)
-            && let Some((since, bytes)) = key.rests.take()
+            && let Some(bytes) = key.rests.take()
         {
-            self.idle.remove(&(since, number));
+            key.was_used = true;
             self.idle_bytes -= bytes;
         }
     }
 
-    /// Notes that a proposer is idle, and forgets those that have been idle for longest if all
+    /// Notes that a proposer is idle, and forgets those that have been idle for long if all
     /// together are larger than `most_bytes`.
-    pub(super) fn rest(&mut self, number: u64, now: Tick, most_bytes: usize) {
-        self.wake(number);
+    pub(super) fn rest(&mut self, number: u64, most_bytes: usize) {
         let Some(key) = self.keys.get_mut(&number) else {
             return;
         };
         let bytes = key.proposer.byte_len() + 2 * key.requests.key.as_bytes().len() + OVERHEAD;
-        key.rests = Some((now, bytes));
-        self.idle.insert((now, number));
-        self.idle_bytes += bytes;
+        self.idle_bytes = self.idle_bytes + bytes - key.rests.replace(bytes).unwrap_or(0);
+        if !std::mem::replace(&mut key.is_listed, true) {
+            self.idle.push_back(number);
+        }
+        if self.idle.len() > 2 * self.keys.len() {
+            self.idle.retain(|it| self.keys.get(it).is_some());
+        }
         while self.idle_bytes > most_bytes
-            && let Some((_, first)) = self.idle.first().copied()
+            && let Some(first) = self.idle.pop_front()
         {
-            self.remove(first);
+            match self.keys.get_mut(&first) {
+                Some(key) if key.rests.is_none() => key.is_listed = false,
+                Some(key) if key.was_used => {
+                    key.was_used = false;
+                    self.idle.push_back(first);
+                }
+                _ => drop(self.remove(first)),
+            }
         }
     }
 

@@ -2,7 +2,7 @@
 
 use dunlin_paxos::{Attempt, Config, Effect, Ending, Overdue, Proposer};
 use dunlin_protocol::register::RegisterRequest;
-use dunlin_protocol::transaction::Step;
+use dunlin_protocol::transaction::{Step, decided_by};
 use dunlin_protocol::{Answer, Failure, Level, Version};
 use dunlin_quorum::Scope;
 
@@ -110,7 +110,10 @@ impl Coordinator {
             ..Config::default()
         };
         let seed = self.next_seed();
-        let proposer = Proposer::new(config, requests.list.quorums, seed);
+        let mut proposer = Proposer::new(config, requests.list.quorums, seed);
+        if decided_by(requests.key.as_bytes()).is_some() && cx.has_version(Version::BOOKKEEPING) {
+            proposer.note_decision();
+        }
         let key = cx.dispatch.allocate(Owner::Proposer);
         self.serial.insert(key, SerialKey::new(proposer, requests));
         key
@@ -321,7 +324,7 @@ impl Coordinator {
             }
             self.in_flight_bytes -= serial.requests.forget_answers();
             let most = self.config.remembered_bytes;
-            self.serial.rest(key, cx.now.tick, most);
+            self.serial.rest(key, most);
         }
     }
 }
