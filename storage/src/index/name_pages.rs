@@ -209,9 +209,10 @@ fn walk_page(
     mut visit: impl FnMut(&[u8], PartitionId) -> bool,
 ) -> bool {
     // The first key at or above `low` shares no less with it than with the key before.
-    let (mut at, mut key) = match bound < low {
-        true => (search(bound, page, low).0, low.to_vec()),
-        false => (0, bound.to_vec()),
+    let (mut at, mut key) = if bound < low {
+        (search(bound, page, low).0, low.to_vec())
+    } else {
+        (0, bound.to_vec())
     };
     while let Some(name) = Name::at(page, at) {
         name.follow(&mut key);
