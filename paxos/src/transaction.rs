@@ -2,6 +2,7 @@
 
 use std::borrow::Borrow;
 use std::collections::{BTreeMap, VecDeque};
+use std::ops::Range;
 use std::time::Duration;
 
 use dunlin_protocol::register::RecordView;
@@ -86,6 +87,8 @@ pub struct Transaction {
     /// The steps of this phase that have not succeeded, and how many of them are in flight.
     steps: BTreeMap<u16, (Key, Step)>,
     in_flight: usize,
+    /// The slots of this phase. They follow those of the one before, whose results are late.
+    slots: Range<u16>,
     /// The keys that this try may have claimed.
     claimed: Vec<Key>,
     /// What the claims have shown, the size of that, and the keys and bytes that it would add.
@@ -119,6 +122,7 @@ impl Transaction {
             phase: Phase::Done,
             steps: BTreeMap::new(),
             in_flight: 0,
+            slots: 0..0,
             claimed,
             evaluated: BTreeMap::new(),
             bytes: 0,
@@ -233,12 +237,21 @@ impl Transaction {
     }
 
     fn enter(&mut self, phase: Phase, steps: Vec<(Key, Step)>) {
-        (self.phase, self.steps) = (phase, (0..).zip(steps).collect());
-        self.retry();
+        let (count, next) = (steps.len() as u16, self.slots.end);
+        let first = next.checked_add(count).map_or(0, |_| next);
+        self.slots = first..first + count;
+        (self.phase, self.steps) = (phase, self.slots.clone().zip(steps).collect());
+        self.send_steps();
     }
 
-    /// Sends the steps that have not succeeded.
+    /// Sends the steps that have failed. Does nothing while any is in flight.
     pub fn retry(&mut self) {
+        if self.in_flight == 0 && !self.steps.is_empty() {
+            self.send_steps();
+        }
+    }
+
+    fn send_steps(&mut self) {
         // Whatever can make a try commit has its deadline. Its decision is collected later.
         let is_bound = |step: &Step| match step {
             Step::Claim { .. } => true,
@@ -320,7 +333,7 @@ impl Transaction {
         let Goal::Run(items, _) = &self.goal else {
             return;
         };
-        let item = &items[usize::from(slot)];
+        let item = &items[usize::from(slot - self.slots.start)];
         let (mut outcome, mut update) = evaluate(item, self.id, claim);
         let key_len = item.key.as_bytes().len();
         let is_optional = outcome.fails();

@@ -28,6 +28,9 @@ impl Proposer {
         let accepted = self.tally.yes();
         debug_assert!(self.quorums.is_quorum(accepted), "only a quorum chooses");
         self.batch.iter_mut().for_each(|it| it.withdraw(accepted));
+        let only_claims = |it: &Item| it.attempt.step.is_some() && !it.releases();
+        let is_brief =
+            self.notifies && record.head().is_claimed() && self.batch.iter().all(only_claims);
         let contested = self.line_up(cx, &record, accepted.len());
         self.finish_decided(accepted.len());
         if let Some(record) = contested {
@@ -45,6 +48,7 @@ impl Proposer {
             ballot: self.ballot,
             record,
             until: self.deadline,
+            is_brief,
             accept_round: self.round,
             accepting,
             deferred: ReplicaSet::EMPTY,
@@ -65,10 +69,9 @@ impl Proposer {
     /// for the release, which makes it unnecessary.
     fn commit_soon(&mut self, cx: &Context<'_>, replica: usize, has_accepted: bool) {
         let may_wait = has_accepted && self.owed.is_empty() && !self.quorums.spans_regions();
-        let is_brief = |record: &Record| self.notifies && record.head().is_claimed();
         match &mut self.state {
             State::Rest(Some(commit))
-                if may_wait && (self.turns.open.is_some() || is_brief(&commit.record)) =>
+                if may_wait && (self.turns.open.is_some() || commit.is_brief) =>
             {
                 commit.deferred.insert(replica);
             }
@@ -131,6 +134,7 @@ impl Proposer {
     /// get their Commit now, before the next Accept replaces their pending proposal.
     pub(super) fn interrupt_commit(&mut self, cx: &Context<'_>) {
         if let (State::Rest(Some(commit)), Some(next)) = (&self.state, &self.next)
+            && commit.is_brief
             && !commit.deferred.is_empty()
             && cx.now.wall < next.until
             && self.queue.iter().any(|it| it.ends(&commit.record))

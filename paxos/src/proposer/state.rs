@@ -79,6 +79,8 @@ pub(super) struct Commit {
     pub(super) record: Record,
     /// The deadline of the round in which the record was accepted.
     pub(super) until: Millis,
+    /// Whether the round has only made a claim, so that its release can supersede the Commit.
+    pub(super) is_brief: bool,
     /// The round in which the record was accepted.
     pub(super) accept_round: u32,
     /// Replicas that have not answered the Accept yet.

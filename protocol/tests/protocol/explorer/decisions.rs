@@ -46,6 +46,8 @@ struct Round {
     slot: u16,
     key: Key,
     proposer: Proposer,
+    /// Whether the step has yet to end.
+    is_open: bool,
 }
 
 enum Body {
@@ -175,7 +177,11 @@ impl World {
         };
         // Mostly the steps of an attempt meet the same proposer, which still has `next`.
         let is_same = |it: &Round| owner > 0 && (it.owner, &it.key) == (owner, &key);
-        let known = self.rounds.iter().rfind(|it| is_same(it.1)).map(|it| *it.0);
+        let is_free = |it: &&(&usize, &Round)| is_same(it.1) && !it.1.is_open;
+        let known = Vec::from_iter(&self.rounds)
+            .iter()
+            .rfind(is_free)
+            .map(|it| *it.0);
         let known = known.filter(|_| self.rng.below(8) > 0);
         let number = known.unwrap_or(self.numbers);
         let new = || Proposer::new(config, Quorums::majority(REPLICAS), number as u64);
@@ -208,6 +214,7 @@ impl World {
                 slot,
                 key,
                 proposer,
+                is_open: true,
             },
         );
         self.drain(number);
@@ -232,6 +239,7 @@ impl World {
                         _ => Err(Outcome::of(Status::Timeout)),
                     };
                     let (owner, slot) = (it.owner, it.slot);
+                    it.is_open = false;
                     self.last = result.clone().ok();
                     if let Some(transaction) = self.transactions.get_mut(&owner) {
                         transaction.handle(slot, result);
@@ -404,6 +412,16 @@ fn run(seed: u64, collection: Collection) -> (bool, bool, bool) {
                     replica,
                     body,
                 }));
+            }
+            80..84 => {
+                // A timer may fire at any time.
+                let owners = Vec::from_iter(world.transactions.keys().copied());
+                for owner in owners {
+                    (world.transactions.get_mut(&owner))
+                        .into_iter()
+                        .for_each(Transaction::retry);
+                    world.drive(owner);
+                }
             }
             _ if world.messages.is_empty() => {}
             choice => {

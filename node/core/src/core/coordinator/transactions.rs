@@ -276,9 +276,9 @@ impl Coordinator {
 
     fn drive_transaction(&mut self, number: u64, mut running: Box<Running>, cx: &mut Context<'_>) {
         let now = cx.now.tick;
-        running
-            .waits_until
-            .take_if(|_| !is_held(running.keyspace, cx));
+        if running.waits_until.is_some() && !is_held(running.keyspace, cx) {
+            (running.waits_until, running.retry_at) = (None, None);
+        }
         if let Some(until) = running.waits_until {
             running.retry_at = Some(until.min(now + WHILE_HELD));
         }
