@@ -73,7 +73,7 @@ pub struct Stats {
     pub cache_bytes: u64,
     /// Memory that the name index takes.
     pub name_index_bytes: u64,
-    /// Keyspaces whose name index does not fit its memory.
+    /// Recently scanned keyspaces whose name index does not fit its memory.
     pub name_index_overflows: u64,
     /// Lookups that found their key in the entry cache.
     pub hot_hits: u64,

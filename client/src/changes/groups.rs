@@ -1,5 +1,6 @@
 //! `Group`: partitions in which a reader is equally far, and the choice of their replica.
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -231,9 +232,9 @@ pub(super) struct Holders {
 
 #[derive(Default)]
 struct Held {
-    /// The partitions that it has whole, and the latest epoch in which it got one.
+    /// The partitions that it has whole, and the same by the epoch in which it got them.
     whole: PartitionSet,
-    newest: Epoch,
+    gained: BTreeMap<Epoch, PartitionSet>,
     /// These and the ones that it is copying.
     all: PartitionSet,
 }
@@ -251,7 +252,8 @@ impl Holders {
             for holder in replicas.voters() {
                 let held = nodes.entry(holder.node).or_default();
                 held.whole.insert(partition);
-                held.newest = held.newest.max(holder.since);
+                let since = replicas.since(holder.node).unwrap_or(holder.since);
+                held.gained.entry(since).or_default().insert(partition);
             }
         }
         Self {
@@ -265,9 +267,24 @@ impl Holders {
         self.topology.partition_of(self.keyspace, key.as_bytes())
     }
 
-    /// The partitions that each node has.
-    pub(super) fn by_node(&self) -> Vec<&PartitionSet> {
-        self.nodes.values().map(|it| &it.whole).collect()
+    /// The sets by which a reader divides its partitions, if its marks are from this epoch: those
+    /// that each node has, and those that it had then.
+    pub(super) fn divisions(&self, epoch: Epoch) -> Vec<Cow<'_, PartitionSet>> {
+        let grown = self
+            .nodes
+            .iter()
+            .filter(|(_, it)| it.gained.keys().next_back() > Some(&epoch));
+        let had = grown.map(|(node, it)| Cow::Owned(self.had(*node, &it.whole, epoch)));
+        let whole = self.nodes.values().map(|it| Cow::Borrowed(&it.whole));
+        whole.chain(had).collect()
+    }
+
+    /// Those of a node's partitions that it has had since an epoch.
+    fn had(&self, node: NodeId, held: &PartitionSet, epoch: Epoch) -> PartitionSet {
+        let mut had = held.clone();
+        let later = self.nodes[&node].gained.iter().filter(|it| *it.0 > epoch);
+        later.for_each(|(_, gained)| drop(had.take(gained)));
+        had
     }
 
     /// The partitions of a group that a node has.
@@ -284,14 +301,9 @@ impl Holders {
         let Some(mark) = group.mark().filter(|_| !held.is_empty()) else {
             return held;
         };
-        let had = |partition: &_| {
-            let replicas = self.topology.replicas(self.keyspace, *partition);
-            replicas.and_then(|it| it.since(node)) <= Some(mark.epoch)
-        };
         match mark.cut_of(node) {
             None => PartitionSet::default(),
-            Some(_) if self.nodes[&node].newest <= mark.epoch => held,
-            Some(_) => held.iter().filter(had).collect(),
+            Some(_) => self.had(node, &held, mark.epoch),
         }
     }
 

@@ -29,7 +29,7 @@ fn hash(sets: [&PartitionSet; 2]) -> u64 {
 }
 
 impl Outline {
-    /// Outlines two subsets of `all`. `nodes` has the partitions of each node.
+    /// Outlines two subsets of `all`. `nodes` has the sets by which a reader divides them.
     pub(super) fn new(
         sets: [&PartitionSet; 2],
         all: &PartitionSet,

@@ -59,9 +59,10 @@ pub(super) struct Round {
     pub(super) after: Option<Key>,
     /// Holds for all that the round has shown. `None` right after a reset.
     pub(super) mark: Option<Arc<Mark>>,
-    /// Has the two sets if they would be long. The fields then say that all partitions are begun,
-    /// which is always safe. Encoded last, where earlier releases ignore it.
-    pub(super) outline: Option<Outline>,
+    /// Has the two sets if they would be long, by the nodes' partitions now and in an epoch. The
+    /// fields then say that all partitions are begun, which is always safe. Encoded last, where
+    /// earlier releases ignore it.
+    pub(super) outline: Option<(Epoch, Outline)>,
 }
 
 impl Round {

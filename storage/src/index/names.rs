@@ -36,7 +36,7 @@ pub(crate) struct Names {
     /// The memory that all indexes take, and that they may take.
     pub(crate) bytes: AtomicU64,
     pub(crate) limit: AtomicU64,
-    /// The number of keyspaces whose index is too large.
+    /// The number of recently scanned keyspaces whose index is too large.
     pub(crate) overflows: AtomicU64,
     /// The owner's time, in milliseconds.
     pub(crate) now: AtomicU64,
@@ -66,10 +66,10 @@ pub(crate) struct Index {
     leaving: BTreeMap<Vec<u8>, Position>,
     /// The number of keys that were discarded, and whose names may be left.
     pub(crate) stale: u64,
-    /// When it was last scanned, or else was found too large.
+    /// When it was last scanned.
     pub(crate) used_at: Millis,
-    /// Whether it has outgrown its memory. It is empty then, and takes no partitions.
-    pub(crate) is_too_large: bool,
+    /// When it outgrew its memory, and how much it would need. It is empty then.
+    pub(crate) refused: Option<(Millis, u64)>,
 }
 
 impl Names {
@@ -150,11 +150,8 @@ impl Names {
 
     /// Lists the changes of exactly the keyspaces that have an index, from now on.
     pub(crate) fn follow(&self, indexes: &Indexes) {
-        let followed = indexes.iter().filter(|(_, it)| !it.is_too_large);
-        let followed = BTreeSet::from_iter(followed.map(|(id, _)| *id));
-        let overflows = (indexes.len() - followed.len()) as u64;
-        self.overflows.store(overflows, Ordering::Relaxed);
-        self.changes().keyspaces = followed;
+        let followed = indexes.iter().filter(|(_, it)| it.refused.is_none());
+        self.changes().keyspaces = followed.map(|(id, _)| *id).collect();
         self.is_used.store(!indexes.is_empty(), Ordering::Release);
     }
 }
@@ -168,6 +165,13 @@ impl Index {
     pub(crate) fn bytes(&self) -> u64 {
         let sets = self.tracked.values().chain(self.unread.values());
         self.pages.bytes() + sets.map(|it| it.byte_len() as u64).sum::<u64>()
+    }
+
+    /// Estimates the memory that it takes once all its partitions are read.
+    pub(crate) fn full_bytes(&self) -> u64 {
+        let count = |it: &Stored| it.values().map(|it| it.len() as u64).sum::<u64>();
+        let (all, unread) = (count(&self.tracked), count(&self.unread));
+        self.bytes() * (all + 1) / (all + 1 - unread)
     }
 
     /// Returns whether it has all keys of these partitions. Otherwise it will be built for them.

@@ -245,9 +245,13 @@ fn an_index_is_dropped_when_unused_stale_or_too_large() {
 
     engine.limit_cache(4_000, 0);
     assert_eq!((indexed(&engine, &all), at(25)), (None, (false, 1)));
+    // Only a keyspace that is being scanned counts.
+    assert_eq!(
+        (indexed(&engine, &all), at(25), at(26)),
+        (None, (false, 1), (false, 0))
+    );
     engine.limit_cache(u64::MAX, u64::MAX);
-    assert_eq!((indexed(&engine, &all), at(30)), (None, (false, 1)));
-    assert_eq!(at(31), (false, 0));
+    assert_eq!(at(26), (false, 0));
     assert_eq!((indexed(&engine, &all), at(31)), (None, (true, 0)));
 
     engine.discard(&all[100..], &[]).expect("discards");
@@ -257,4 +261,28 @@ fn an_index_is_dropped_when_unused_stale_or_too_large() {
     );
     engine.discard(&all[50..100], &[]).expect("discards");
     assert_eq!(at(31), (false, 0));
+}
+
+#[test]
+fn a_keyspace_that_cannot_fit_leaves_the_others_their_index() {
+    let (engine, all) = filled(&MemoryDisk::new(), 2_000);
+    let keyspace = KeyspaceId(ID.0 + 1);
+    for n in 0..1_000u16 {
+        let name = [&n.to_le_bytes()[..], &[7; 60]].concat();
+        let at = KeyRef {
+            keyspace,
+            ..key(n % 128, &name)
+        };
+        store(&engine, at, &record(5, "")).expect("stores");
+        flush(&engine);
+        maintain(&engine);
+    }
+    indexed(&engine, &all);
+    maintain(&engine);
+    engine.limit_cache(3 * engine.stats().name_index_bytes, 0);
+    let sets = [(keyspace, all.iter().map(|it| it.0).collect())];
+    engine.partitions_with(NamedRange::new(SortedRange { keyspace, ..ALL }, &sets), 1);
+    while engine.maintain(1 << 10).expect("maintains") {}
+    let overflows = engine.stats().name_index_overflows;
+    assert_eq!((indexed(&engine, &all), overflows), (Some(10), 1));
 }

@@ -14,6 +14,9 @@ use crate::changes::token::Round;
 
 /// Up to this size in bytes, a token lists its sets of partitions. They then survive rebalancing.
 const LISTED_BYTES: usize = 256;
+/// Longer sets are left out, so that proxies accept the token. That happens in a round that has
+/// begun under another placement, and a resumed watch repeats that round.
+const MAX_BYTES: usize = 2048;
 
 impl Feed {
     /// Returns how far the round is, if the reader has had the present page up to `taken`. Returns
@@ -45,11 +48,18 @@ impl Feed {
         round.mark = self.holders.common(&groups).map(Into::into);
         let bytes = round.done.encode().len() + round.begun.encode().len();
         if bytes > LISTED_BYTES {
-            let nodes = self.holders.by_node();
+            let marks = self.groups.iter().filter_map(Group::mark);
+            let epoch = marks
+                .map(|it| it.epoch)
+                .min()
+                .unwrap_or(self.holders.topology.epoch);
+            let divisions = self.holders.divisions(epoch);
+            let nodes = Vec::from_iter(divisions.iter().map(AsRef::as_ref));
             let outline = Outline::new([&round.done, &round.begun], &self.partitions, &nodes);
-            round.outline = outline.filter(|it| it.byte_len() < bytes);
+            let outline = outline.filter(|it| it.byte_len() < bytes.min(MAX_BYTES));
+            round.outline = outline.map(|it| (epoch, it));
         }
-        if round.outline.is_some() {
+        if round.outline.is_some() || bytes > MAX_BYTES {
             (round.done, round.begun) = (Default::default(), self.partitions.clone());
         }
         let is_listing = self.groups.iter().any(|it| it.origin == Origin::Start);
@@ -61,8 +71,11 @@ impl Feed {
         let Some(mark) = &round.mark else { return };
         let first = round.after.iter().map(|key| self.holders.partition_of(key));
         let first = first.collect();
-        let exact = round.outline.as_ref();
-        let exact = exact.and_then(|it| it.sets(&self.partitions, &self.holders.by_node()));
+        let exact = round.outline.as_ref().and_then(|(epoch, outline)| {
+            let divisions = self.holders.divisions(*epoch);
+            let nodes = Vec::from_iter(divisions.iter().map(AsRef::as_ref));
+            outline.sets(&self.partitions, &nodes)
+        });
         let [done, begun] = exact.unwrap_or_else(|| [round.done.clone(), round.begun.clone()]);
         for mut rest in std::mem::take(&mut self.groups) {
             rest.turn = Turn::Owed;

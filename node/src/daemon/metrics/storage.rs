@@ -96,7 +96,7 @@ pub(super) fn write(page: &mut Page, stats: &Stats) {
         ),
         (
             "name_index_overflows",
-            "Keyspaces whose name index does not fit in half of the cache",
+            "Recently scanned keyspaces whose name index does not fit",
             stats.name_index_overflows,
         ),
         ("pins", "Deprecated, always 0", stats.pins),

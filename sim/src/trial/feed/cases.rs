@@ -334,13 +334,17 @@ fn a_watch_keeps_to_the_quota_and_goes_with_its_keyspace() {
     });
 }
 
-#[test]
-fn tokens_stay_short_with_many_partitions() {
+fn wide_cluster() -> Cluster {
     let shape = Shape {
         partitioning: Partitioning::new(12).expect("that is the default of `init`"),
         ..Shape::default()
     };
-    cluster(5, 3).shape(shape).steady().run(async |net| {
+    cluster(5, 3).shape(shape).steady()
+}
+
+#[test]
+fn tokens_stay_short_with_many_partitions() {
+    wide_cluster().run(async |net| {
         let client = net.client().await?;
         for n in 0..16 {
             insist(&net, async || client.put(format!("k{n}"), "1").await).await;
@@ -363,6 +367,30 @@ fn tokens_stay_short_with_many_partitions() {
             let text = watch.token().to_string();
             assert!(text.len() < 1_000, "{text}");
             token = Some(text.parse()?);
+        }
+        assert_eq!(mirror.values, stored(&client, "k").await?);
+        Ok(())
+    });
+}
+
+#[test]
+fn tokens_stay_short_if_their_reader_lags_across_rebalancing() {
+    wide_cluster().run(async |net| {
+        let client = net.client().await?;
+        net.sleep(5 * SECOND).await;
+        let (mut mirror, mut token) = (Mirror::default(), client.watch_prefix("k").await?.token());
+        for n in 0..16 {
+            insist(&net, async || client.put(format!("k{n}"), "1").await).await;
+        }
+        net.add_node().await?;
+        let client = net.client().await?;
+        for _ in 0..40 {
+            let mut watch = client.watch_prefix("k").resume(token).await?;
+            if let Ok(Some(event)) = timeout(5 * SECOND, watch.next()).await {
+                mirror.apply(event?);
+            }
+            token = watch.token();
+            assert!(token.to_string().len() < 1_000, "{token}");
         }
         assert_eq!(mirror.values, stored(&client, "k").await?);
         Ok(())

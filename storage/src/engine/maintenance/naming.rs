@@ -14,7 +14,7 @@ use crate::sync::atomic::Ordering;
 const UNUSED_FOR: Duration = Duration::from_secs(24 * 3600);
 /// If memory is short, it is dropped after this time.
 const IDLE_FOR: Duration = Duration::from_secs(600);
-/// An index that was too large is built again after this time.
+/// An index that was too large is built again after this time, or once it seems to fit.
 const RETRY_AFTER: Duration = Duration::from_secs(6 * 3600);
 /// So many keys are read at a time, and then inserted under the lock.
 const KEYS_AT_ONCE: usize = 512;
@@ -30,15 +30,18 @@ impl Engine {
 
     /// Takes a step for the name index. Returns whether there is more to do.
     pub(super) fn names_step(&self, slice_bytes: u64) -> bool {
+        self.names.is_due.store(false, Ordering::Relaxed);
         if !self.names.is_used() {
             return false;
         }
-        self.names.is_due.store(false, Ordering::Relaxed);
+        // Writes wait for a flush, which runs on the same thread.
+        let is_flushing = self.is_flush_due() || self.backlog.has_frozen.load(Ordering::Relaxed);
+        let slice_bytes = slice_bytes.min(1 << 20) / if is_flushing { 16 } else { 1 };
         self.review_names();
         let mut done = 0;
         while let Some(bytes) = self.read_names() {
             done += bytes;
-            if done >= slice_bytes.min(1 << 20) {
+            if done >= slice_bytes {
                 self.names.is_due.store(true, Ordering::Relaxed);
                 return true;
             }
@@ -110,29 +113,38 @@ impl Engine {
         let now = Millis(names.now.load(Ordering::Relaxed));
         let mut indexes = names.lock();
         names.catch_up(&mut indexes, durable);
+        let total = |indexes: &Indexes| indexes.values().map(Index::bytes).sum::<u64>();
+        let limit = names.limit.load(Ordering::Relaxed);
+        let free = limit.saturating_sub(total(&indexes));
         let is_over = |_: &KeyspaceId, index: &mut Index| {
             index.remove_forgotten(durable);
             index.used_at = Some(index.used_at).filter(|it| it.is_some()).unwrap_or(now);
-            let unused = now.since(index.used_at);
-            unused >= UNUSED_FOR
-                || index.is_too_large && unused >= RETRY_AFTER
+            let may_retry = |(at, bytes)| now.since(at) >= RETRY_AFTER || bytes / 4 * 5 < free;
+            now.since(index.used_at) >= UNUSED_FOR
+                || index.refused.is_some_and(may_retry)
                 || index.stale > index.pages.len() / 4
         };
         let mut dropped = Vec::from_iter(indexes.extract_if(.., is_over).map(|it| it.1));
-        let total = |indexes: &Indexes| indexes.values().map(Index::bytes).sum::<u64>();
-        while total(&indexes) > names.limit.load(Ordering::Relaxed) {
-            let is_idle = |it: &Index| now.since(it.used_at) >= IDLE_FOR;
-            let held = indexes.iter().filter(|(_, it)| it.bytes() > 0);
-            let Some((&id, _)) = held.max_by_key(|(_, it)| (is_idle(it), it.bytes())) else {
+        let is_idle = |it: &Index| now.since(it.used_at) >= IDLE_FOR;
+        while total(&indexes) > limit {
+            // An index that is being built displaces none that is in use.
+            let rank = |it: &Index| (is_idle(it), !it.unread.is_empty(), it.bytes());
+            let held = indexes.iter_mut().filter(|(_, it)| it.bytes() > 0);
+            let Some((&id, index)) = held.max_by_key(|(_, it)| rank(it)) else {
                 break;
             };
-            dropped.extend(indexes.remove(&id));
-            if !dropped.last().is_some_and(is_idle) {
-                let refused = indexes.entry(id).or_default();
-                (refused.is_too_large, refused.used_at) = (true, now);
+            let old = std::mem::take(index);
+            (index.refused, index.used_at) = (Some((now, old.full_bytes())), old.used_at);
+            if is_idle(&old) {
+                indexes.remove(&id);
             }
+            dropped.push(old);
         }
         names.bytes.store(total(&indexes), Ordering::Relaxed);
+        let missed = indexes
+            .values()
+            .filter(|it| it.refused.is_some() && !is_idle(it));
+        (names.overflows).store(missed.count() as u64, Ordering::Relaxed);
         if !dropped.is_empty() {
             names.follow(&indexes);
         }
@@ -150,7 +162,7 @@ impl Engine {
         let (mut indexes, mut gone) = (self.names.lock(), crate::index::names::Stored::new());
         for ((partition, stored), keys) in pairs {
             if let Some(index) = indexes.get_mut(&stored.without_generation()) {
-                index.stale += keys * u64::from(!index.is_too_large);
+                index.stale += keys * u64::from(index.refused.is_none());
                 gone.entry(stored).or_default().insert(partition);
             }
         }

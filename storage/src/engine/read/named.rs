@@ -156,8 +156,11 @@ impl Engine {
             place.insert(Default::default());
             self.names.follow(&indexes);
         }
-        let index = indexes.get_mut(&keyspace).filter(|it| !it.is_too_large)?;
+        let index = indexes.get_mut(&keyspace)?;
         index.used_at = Millis(self.names.now.load(Ordering::Relaxed));
+        if index.refused.is_some() {
+            return None;
+        }
         if !index.want(named.partitions) {
             self.names.is_due.store(true, Ordering::Relaxed);
             drop(indexes);
