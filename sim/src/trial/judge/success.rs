@@ -102,6 +102,7 @@ impl Case<'_> {
                 && (read.is_at_quorum || write.is_serial() || !was_in_doubt(write))
                 && !self.may_return(write, read.returned)
                 && !self.was_undone(write, read)
+                && !self.was_applied_anew(write, read)
             {
                 findings.add(Invariant::RefusalsHold, self, format!("{write}\n{read}"));
             }
@@ -131,6 +132,16 @@ impl Case<'_> {
         let mut rollbacks = self.key.losses.iter().filter(|it| it.is_rollback());
         rollbacks
             .any(|it| it.fresh < write.returned && (write.invoked..by).contains(&it.time.start))
+    }
+
+    /// Whether a read shows the version with which a write succeeded when it was sent again, after
+    /// a rollback had undone its refusal.
+    fn was_applied_anew(self, write: &OpRecord, read: &OpRecord) -> bool {
+        write.asked.as_ref().is_some_and(|it| {
+            it.is_repeated
+                && (it.outcome.status, it.outcome.version) == (Status::Ok, read.outcome.version)
+                && self.was_rolled_back(write, it.returned)
+        })
     }
 
     /// Whether a read shows what lost replicas had applied, before the survivors refused a retry.

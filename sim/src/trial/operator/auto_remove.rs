@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use dunlin_node_core::Node;
 use dunlin_protocol::message::AutoRemoveStatus;
 use dunlin_protocol::{Mark, NodeId};
 use tokio::time::timeout;
@@ -165,7 +166,7 @@ impl Operator {
         let others = self.world().members().into_iter().filter(|it| *it != node);
         let probes = others.filter_map(|it| self.world().machine(it).probe());
         let newest = probes.max_by_key(|it| it.topology().map(|it| it.epoch));
-        let status = newest.and_then(|it| it.inspect(dunlin_node_core::Node::auto_remove_status));
+        let status = newest.and_then(|it| it.inspect(Node::auto_remove_status));
         status.unwrap_or_default()
     }
 
@@ -176,6 +177,12 @@ impl Operator {
         let others = Vec::from_iter(members.filter(|it| *it != node));
         let is_fit =
             |it: &usize| peers(world, *it) == others && world.machine(*it).complaint().is_none();
+        // Nothing is removed while an upgrade is unfinished.
+        let is_upgraded = |it: &usize| {
+            let version = |node: &Node, _| node.placement().extension().map(|it| it.version);
+            let machine = world.machine(*it);
+            machine.probe().and_then(|it| it.inspect(version)?) >= Some(machine.program())
+        };
         status.after_millis.is_some()
             && status.reason.as_deref() != Some("drained")
             && self.journal.spared.get().is_none()
@@ -183,5 +190,6 @@ impl Operator {
             && world.is_settled()
             && need_for(&topology, NodeId(node as u64), status.removed.len()).is_none()
             && others.iter().all(is_fit)
+            && others.iter().all(is_upgraded)
     }
 }

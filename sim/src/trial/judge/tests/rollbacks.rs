@@ -22,3 +22,35 @@ fn a_rollback_lets_only_a_retry_apply_a_write_that_was_refused_after_the_snapsho
         assert_eq!(!is_broken, is_legal, "{found:#?}");
     }
 }
+
+#[test]
+fn a_refused_write_succeeds_later_only_if_it_is_sent_again_after_a_rollback() {
+    for (snapshot, is_repeated, told, is_legal) in [
+        (4, true, 24, true),
+        (6, true, 24, false),
+        (4, false, 24, false),
+        (4, true, 23, false),
+    ] {
+        let refused = OpRecord {
+            outcome: Outcome::of(Status::PreconditionFailed),
+            asked: Some(Asked {
+                since: at(8),
+                returned: at(25),
+                outcome: Outcome {
+                    version: version(told),
+                    ..Outcome::of(Status::Ok)
+                },
+                must_succeed: false,
+                is_repeated,
+            }),
+            ..put(5, Level::Serial)
+        };
+        let mut ops = vec![refused, read(30, Some(5))];
+        ops[1].outcome.version = version(24);
+        let mut facts = facts(ops);
+        facts.keys[0].losses.push(loss(true, snapshot));
+        let found = Findings::of(&facts).violations;
+        let is_caught = found.iter().any(|it| RefusalsHold.is_broken_in(&it.what));
+        assert_eq!(is_caught, !is_legal, "{snapshot} {is_repeated} {told}");
+    }
+}
