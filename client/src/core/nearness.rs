@@ -47,7 +47,7 @@ impl Nearness {
     pub(super) fn is_near(&self, topology: &Topology, node: NodeId) -> bool {
         topology
             .member(node)
-            .is_some_and(|it| it.region == self.own)
+            .is_some_and(|it| is_same(&it.region, &self.own))
     }
 }
 
@@ -264,5 +264,10 @@ pub(super) fn has_regions(topology: &Topology) -> bool {
     topology
         .members
         .iter()
-        .any(|member| member.region != *first)
+        .any(|member| !is_same(&member.region, first))
+}
+
+/// Compares names. With AVX-512, `memcmp` is slow on the dangling pointer of an empty one.
+fn is_same(one: &str, other: &str) -> bool {
+    one.len() == other.len() && (one.is_empty() || one == other)
 }
