@@ -87,7 +87,7 @@ pub struct Transaction {
     /// The steps of this phase that have not succeeded, and how many of them are in flight.
     steps: BTreeMap<u16, (Key, Step)>,
     in_flight: usize,
-    /// The slots of this phase. They follow those of the one before, whose results are late.
+    /// The slots of this phase. Earlier phases used other slots, so their late results are ignored.
     slots: Range<u16>,
     /// The keys that this try may have claimed.
     claimed: Vec<Key>,

@@ -279,7 +279,7 @@ impl Holders {
         whole.chain(had).collect()
     }
 
-    /// Those of a node's partitions that it has had since an epoch.
+    /// The partitions in `held` that a node has had since an epoch.
     fn had(&self, node: NodeId, held: &PartitionSet, epoch: Epoch) -> PartitionSet {
         let mut had = held.clone();
         let later = self.nodes[&node].gained.iter().filter(|it| *it.0 > epoch);

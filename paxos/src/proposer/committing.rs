@@ -65,8 +65,8 @@ impl Proposer {
     }
 
     /// Sends the Commit to a replica that has answered the Accept. During a short turn the Commit
-    /// waits for the next Accept, so that both take one packet and one sync. That of a claim waits
-    /// for the release, which makes it unnecessary.
+    /// waits for the next Accept, so that both take one packet and one sync. A claim's Commit
+    /// waits for the release, which makes it unnecessary.
     fn commit_soon(&mut self, cx: &Context<'_>, replica: usize, has_accepted: bool) {
         let may_wait = has_accepted && self.owed.is_empty() && !self.quorums.spans_regions();
         match &mut self.state {

@@ -58,7 +58,7 @@ pub(crate) struct Index {
     pub(crate) pages: NamePages,
     /// The partitions whose changes are applied. Each is here under one id.
     tracked: Stored,
-    /// Those of them whose keys have yet to be read.
+    /// The tracked partitions whose keys have yet to be read.
     pub(crate) unread: Stored,
     /// The last key that was read of one of these.
     pub(crate) after: Option<(KeyspaceId, PartitionId, Vec<u8>)>,
