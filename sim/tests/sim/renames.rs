@@ -395,9 +395,9 @@ fn a_plain_write_with_a_chosen_id_stays_in_doubt_after_a_rename() {
         }
         net.pause(2);
         let writes = Vec::from_iter((6..12).map(|key| {
-            // The id is later than the rename.
-            let id =
-                dunlin_client::Stamp::new(client.draw_op_id().wall() + SECOND, 0, 77 + key as u64);
+            // Every other id is later than the rename, and its write may still wait for that time.
+            let time = client.draw_op_id().wall() + SECOND * (key % 2) as u32;
+            let id = dunlin_client::Stamp::new(time, 0, 77 + key as u64);
             let write = put(key).op_id(id).timeout(30 * SECOND);
             tokio::spawn(write.into_future())
         }));
