@@ -1,6 +1,6 @@
 //! `Lineage`: the operations up to a record, and what became of them (docs/protocol.md 1.1).
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 
 use dunlin_protocol::register::RecordView;
 use dunlin_protocol::{Ancestor, Mark, Millis, OpId, Stamp};
@@ -17,8 +17,9 @@ const TYPED_RESULT: u64 = 2;
 /// The operations up to a record. The one that made the record is among them.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(crate) struct Lineage {
-    /// The stamp at which each operation was applied. Zero means that it never will be.
-    operations: BTreeMap<OpId, Stamp>,
+    /// The stamp at which each operation was applied. Zero means that it never will be. They are
+    /// sorted by id, and come and go near the ends.
+    operations: VecDeque<Ancestor>,
     /// The fingerprints of applied writes that counted as tried, as all do whose id an application
     /// chose.
     fingerprints: BTreeMap<OpId, Fingerprint>,
@@ -64,12 +65,22 @@ impl Lineage {
     /// Returns the stamp at which the operation was applied, zero if it never will be, or `None` if
     /// there is no trace of it.
     pub(crate) fn find(&self, op_id: OpId) -> Option<Stamp> {
-        self.operations.get(&op_id).copied()
+        Some(self.operations[self.search(op_id).ok()?].stamp)
+    }
+
+    /// Returns the index of an operation, or else the one where it belongs.
+    fn search(&self, op_id: OpId) -> Result<usize, usize> {
+        match self.operations.back() {
+            Some(last) if last.op_id < op_id => Err(self.len()),
+            _ => self.operations.binary_search_by_key(&op_id, |it| it.op_id),
+        }
     }
 
     pub(crate) fn add(&mut self, op_id: OpId, stamp: Stamp) {
-        let known = self.operations.entry(op_id).or_insert(stamp);
-        *known = stamp.max(*known);
+        match self.search(op_id) {
+            Ok(at) => self.operations[at].stamp = stamp.max(self.operations[at].stamp),
+            Err(at) => self.operations.insert(at, Ancestor { op_id, stamp }),
+        }
     }
 
     /// Returns the fingerprint of an applied write, if it is known.
@@ -110,6 +121,9 @@ impl Lineage {
     /// Each is another pair with the id of its operation. A proposer that knows neither takes the
     /// highest stamp of the pairs with one id, which is the true one.
     pub(crate) fn add_details_to(&self, carried: &mut Vec<Ancestor>, made_by: OpId, most: usize) {
+        if self.fingerprints.is_empty() && self.results.is_empty() {
+            return;
+        }
         let applied = carried.iter().filter(|it| it.stamp.hlc() > TYPED_RESULT);
         let ids = std::iter::once(made_by).chain(applied.map(|it| it.op_id));
         let fingerprints = ids.clone().filter_map(|op_id| {
@@ -128,7 +142,13 @@ impl Lineage {
 
     /// Takes back what [`add`](Self::add) did.
     pub(crate) fn remove(&mut self, op_id: OpId) {
-        self.operations.remove(&op_id);
+        if let Ok(at) = self.search(op_id) {
+            self.operations.remove(at);
+        }
+        self.forget_details(op_id);
+    }
+
+    fn forget_details(&mut self, op_id: OpId) {
         self.fingerprints.remove(&op_id);
         self.results.remove(&op_id);
     }
@@ -137,11 +157,15 @@ impl Lineage {
     /// there are more than `most`.
     pub(crate) fn forget(&mut self, oldest: Millis, least: usize, most: usize) {
         while self.len() > least
-            && let Some(&op_id) = self.operations.keys().next()
+            && let Some(&Ancestor { op_id, .. }) = self.operations.front()
             && (op_id.wall() < oldest || self.len() > most)
         {
-            self.remove(op_id);
+            self.operations.pop_front();
+            self.forget_details(op_id);
             self.reach = self.reach.max(op_id);
+        }
+        if self.operations.capacity() > 4 * self.len().max(1) {
+            self.operations.shrink_to(2 * self.len());
         }
     }
 
@@ -151,7 +175,7 @@ impl Lineage {
 
     /// Forgets the operations after `horizon`, without raising the reach.
     pub(crate) fn forget_after(&mut self, horizon: Millis) {
-        self.operations.retain(|id, _| id.wall() <= horizon);
+        self.operations.retain(|it| it.op_id.wall() <= horizon);
         self.fingerprints.retain(|id, _| id.wall() <= horizon);
         self.results.retain(|id, _| id.wall() <= horizon);
     }
@@ -174,8 +198,8 @@ impl Lineage {
             .operations
             .iter()
             .rev()
-            .filter(|(id, _)| **id != made_by);
-        for (count, (&op_id, &stamp)) in others.enumerate() {
+            .filter(|it| it.op_id != made_by);
+        for (count, &Ancestor { op_id, stamp }) in others.enumerate() {
             let result = self.result_pair(op_id, TYPED_RESULT);
             let is_old = op_id.wall() < oldest;
             if is_old || count >= k || lineage.len() + usize::from(result.is_some()) >= MOST_CARRIED

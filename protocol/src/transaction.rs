@@ -189,7 +189,10 @@ impl Step {
 
 /// Encodes a part of a transaction.
 pub fn encode(value: &impl Serialize) -> Bytes {
-    rmp_serde::to_vec(value).expect("memory takes it").into()
+    // Most parts fit, and growing in steps would cost more than the encoding.
+    let mut bytes = Vec::with_capacity(256);
+    rmp_serde::encode::write(&mut bytes, value).expect("memory takes it");
+    bytes.into()
 }
 
 /// Decodes a value that [`encode`] has made.

@@ -446,8 +446,10 @@ impl Proposer {
             next,
         };
         self.begin_round(cx, State::Accept { record, next });
-        for replica in self.quorums.all().iter() {
-            self.send(replica, accept.clone());
+        let all = self.quorums.all();
+        // The last replica gets the original.
+        for (replica, accept) in all.iter().zip(std::iter::repeat_n(accept, all.len())) {
+            self.send(replica, accept);
         }
     }
 
