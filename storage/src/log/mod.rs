@@ -6,6 +6,7 @@
 
 pub(crate) mod backpressure;
 pub(crate) mod buffer;
+pub(crate) mod dead;
 pub(crate) mod frame;
 pub(crate) mod listing;
 pub(crate) mod run;

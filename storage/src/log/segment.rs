@@ -26,6 +26,7 @@ use std::sync::Arc;
 use std::{fmt, io};
 
 use crate::disk::{Disk, DiskFile, read_past_damage, write_all};
+use crate::log::dead::DeadRecords;
 use crate::log::frame::{HEAD_LEN, MAX_FRAME_LEN, check};
 use crate::log::listing::Listing;
 use crate::place::{Position, SegmentId};
@@ -141,6 +142,7 @@ pub(crate) struct Segment {
     expiring_since: AtomicU64,
     /// Whether damage was found in it. It is then collected, however little of it is dead.
     pub(crate) is_rotten: AtomicBool,
+    pub(crate) dead_records: DeadRecords,
 }
 
 /// Keeps a segment from being removed, whatever the index refers to. The segment is being appended
@@ -204,6 +206,7 @@ impl Segment {
             named_upto: AtomicU64::new(0),
             expiring_since: AtomicU64::new(0),
             is_rotten: AtomicBool::new(false),
+            dead_records: DeadRecords::new(capacity),
         }
     }
 

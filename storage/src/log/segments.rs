@@ -119,6 +119,7 @@ impl Segments {
             if is_added {
                 segment.add_live(place.len)
             } else {
+                segment.dead_records.mark(place);
                 segment.remove_live(place.len, &may_be_wrong)
             }
             self.changed_bytes

@@ -63,8 +63,9 @@ fn a_suspect_partition_gives_its_garbage_back() {
     );
 }
 
-/// Overwrites 400 values at random. Returns the bytes moved, and the most and the last bytes used.
-fn overwrite(lazy_collection: bool, capacity: Option<u64>) -> [u64; 3] {
+/// Overwrites 400 values at random. Returns the bytes moved, the most and the last bytes used, and
+/// the number of flushes.
+fn overwrite(lazy_collection: bool, capacity: Option<u64>) -> [u64; 4] {
     let options = Options {
         memtable_bytes: 16 << 10,
         segment_bytes: 64 << 10,
@@ -82,19 +83,28 @@ fn overwrite(lazy_collection: bool, capacity: Option<u64>) -> [u64; 3] {
         assert!(!engine.is_disk_full(), "after {n} writes");
         most = most.max(disk.used());
     }
-    let moved = engine.stats().moved_bytes;
+    let (moved, flushes) = (engine.stats().moved_bytes, engine.stats().flushes);
+    while engine.pause().expect("pauses") {
+        maintain(&engine);
+    }
+    let in_pause = engine.stats().moved_bytes - moved;
+    assert!(
+        in_pause < 2 * options.segment_bytes,
+        "{in_pause} bytes moved"
+    );
     while engine.rest().expect("rests") {
         maintain(&engine);
     }
-    [moved, most, disk.used()]
+    [moved, most, disk.used(), flushes]
 }
 
 #[test]
 #[ignore = "long"]
 fn lazy_collection_moves_less_and_gives_its_space_back() {
-    let ([eager, needed, least], [lazy, most, idle]) =
+    let ([eager, needed, least, eager_flushes], [lazy, most, idle, flushes]) =
         (overwrite(false, None), overwrite(true, None));
-    assert!(2 * lazy < eager, "{lazy} bytes moved, against {eager}");
+    assert!(4 * lazy < eager, "{lazy} bytes moved, against {eager}");
+    assert!(4 * flushes < eager_flushes, "{flushes}, {eager_flushes}");
     assert!(needed < most && most < 2 * needed, "{most}, {needed}");
     assert!(idle < least * 5 / 4, "{idle} when idle, {least}");
     // It fits wherever eager collection does.

@@ -57,8 +57,8 @@ pub struct StorageSection {
     #[serde(deserialize_with = "field::integer::<_, u8, _>")]
     pub garbage_percent: u8,
     /// Whether collection under load waits until garbage exceeds a budget, which saves most of its
-    /// disk writes. The budget is at most 70% of the live data, and shrinks with the free space.
-    /// Default: `true`, unless `garbage_percent` is changed.
+    /// disk writes. The budget is at most as large as the live data, and shrinks with the free
+    /// space. Default: `true`, unless `garbage_percent` is changed.
     #[serde(
         skip_serializing_if = "Option::is_none",
         deserialize_with = "optional_boolean"

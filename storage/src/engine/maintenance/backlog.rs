@@ -23,6 +23,8 @@ pub(crate) struct Backlog {
     pub(crate) is_reserve_short: AtomicBool,
     /// Garbage is within its budget, so only cheap or urgent segments are collected.
     pub(crate) is_lazy: AtomicBool,
+    /// The idle engine expects more writes, and keeps its budget of garbage.
+    pub(crate) is_paused: AtomicBool,
     /// The disk has been full since the opening, perhaps by a quota that its free space hides.
     pub(crate) was_full: AtomicBool,
     /// The least length that each level has had since the engine was opened.
@@ -57,6 +59,7 @@ impl Backlog {
             piece_bytes: AtomicU64::new(0),
             is_reserve_short: AtomicBool::new(false),
             is_lazy: AtomicBool::new(false),
+            is_paused: AtomicBool::new(false),
             was_full: AtomicBool::new(false),
             shortest_levels: [const { AtomicU64::new(u64::MAX) }; MAX_LEVELS],
             flushed_when_tidy: AtomicU64::new(0),

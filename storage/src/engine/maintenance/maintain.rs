@@ -111,7 +111,7 @@ impl Engine {
         // On a full disk, collected segments are removed before more is copied: the flush that
         // removes them needs the same space.
         let may_flush = self.is_disk_full() && !self.is_at_work(maintenance);
-        if may_flush && self.waits_for_flush() {
+        if may_flush && !self.emptied_segments().is_empty() {
             self.freeze_even_empty();
         }
         if let Some(more) = self.flush_step(maintenance, slice_bytes)? {
@@ -140,11 +140,11 @@ impl Engine {
         if has_compacted || collection.inventory.is_tidy {
             return Ok(has_compacted && !self.wants_compaction());
         }
-        // The next flush removes segments without live data. If there is nothing else to do, it
-        // comes at once, even if the memtable is empty: staged records that nobody used become
-        // garbage without a change of any key.
+        // The next flush removes segments without live data. It may have to come early, even if
+        // the memtable is empty: staged records that nobody used become garbage without a change
+        // of any key.
         let flushes =
-            self.view().frozen.is_empty() && self.waits_for_flush() && self.freeze_even_empty();
+            self.view().frozen.is_empty() && self.is_flush_worth_it() && self.freeze_even_empty();
         collection.inventory.is_tidy = !flushes;
         Ok(flushes)
     }

@@ -27,6 +27,19 @@ impl Engine {
     /// As for [`write_pending`](Self::write_pending). After [`WriteError::DiskFull`] nothing has
     /// changed.
     pub fn rest(&self) -> Result<bool, WriteError> {
+        self.rest_with(false)
+    }
+
+    /// Like [`rest`](Self::rest), while writes are likely to resume. Garbage keeps its budget,
+    /// since collecting it now would copy records that are about to be overwritten.
+    ///
+    /// # Errors
+    /// As for `rest`.
+    pub fn pause(&self) -> Result<bool, WriteError> {
+        self.rest_with(true)
+    }
+
+    fn rest_with(&self, is_pause: bool) -> Result<bool, WriteError> {
         let _maintenance = self.maintenance.lock().expect("maintenance does not panic");
         self.check_poison()?;
         let view = self.view();
@@ -34,12 +47,16 @@ impl Engine {
             // A flush waits for the log, and only the writer thread can end that wait.
             return Ok(newest.moment.position <= self.durable_upto().0);
         }
+        let was_busy = !self.log.is_idle();
+        self.backlog.is_paused.store(is_pause, Ordering::Relaxed);
         self.log.rest();
-        let was_lazy = self.log.is_idle() && self.backlog.is_lazy.swap(false, Ordering::Relaxed);
-        (self.backlog.is_inventory_stale).fetch_or(was_lazy, Ordering::Relaxed);
+        let ends_budget = self.log.is_idle() && !is_pause;
+        let has_garbage = ends_budget && self.backlog.is_lazy.swap(false, Ordering::Relaxed)
+            || was_busy && !self.emptied_segments().is_empty();
+        (self.backlog.is_inventory_stale).fetch_or(has_garbage, Ordering::Relaxed);
         // Nothing should stay of forgotten keys, however little it is.
         let has_forgotten = self.backlog.has_forgotten.swap(false, Ordering::Relaxed);
-        if self.leave_stage(if has_forgotten { 0 } else { self.least_waste() }) || was_lazy {
+        if self.leave_stage(if has_forgotten { 0 } else { self.least_waste() }) || has_garbage {
             return Ok(true);
         }
         let forgotten = self.backlog.forgotten.load(Ordering::Relaxed);

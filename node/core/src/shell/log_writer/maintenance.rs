@@ -1,6 +1,7 @@
 //! [`Maintenance`]: flushes, merges and collections of the storage engine, in small steps.
 
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use dunlin_protocol::Mark;
 use dunlin_storage::{Engine, WriteError};
@@ -10,6 +11,9 @@ use crate::shell::thread::lower_priority;
 
 /// Bytes that one step of the maintenance moves, roughly.
 const MAINTENANCE_SLICE: u64 = 256 << 10;
+
+/// How long garbage keeps its budget after the last write.
+const LONGEST_PAUSE: Duration = Duration::from_secs(180);
 
 /// Runs the compaction thread. It never locks `shared`, because the node's thread would then wait
 /// for one with a lower priority.
@@ -51,8 +55,12 @@ impl Maintenance {
     }
 
     /// Gives back what the log does not need while nothing is written.
-    pub(super) fn rest(&mut self, engine: &Engine) {
-        self.tell(engine.rest());
+    pub(super) fn rest(&mut self, engine: &Engine, idle_for: Duration) {
+        self.tell(if idle_for < LONGEST_PAUSE {
+            engine.pause()
+        } else {
+            engine.rest()
+        });
     }
 
     fn tell(&mut self, done: Result<bool, WriteError>) -> bool {

@@ -2,8 +2,8 @@
 //! old file is removed.
 //!
 //! 1. The segment, the victim, is read frame by frame. Frames that the index refers to are copied
-//!    to a cold segment. Small records are part of the index, so only large ones are looked up. A
-//!    lookup may read the disk.
+//!    to a cold segment. Small records are part of the index, so only large ones are looked up,
+//!    unless they are [marked as dead](crate::log::dead). A lookup may read the disk.
 //! 2. The copies are synced and listed in the manifest. Then each index entry that still points to
 //!    the old place is pointed to the new one, in the memtable. The log does not record this: after
 //!    a crash, tables still refer to the old place, and the victim is still there.
@@ -180,6 +180,9 @@ impl Engine {
                 offset,
                 len: head.len,
             };
+            if victim.skipped_len.is_some() && victim.segment.dead_records.has(&from) {
+                continue;
+            }
             if let Some(key) = self.live_key(item, &from, victim.skipped_len, &discards)? {
                 let to = Place {
                     segment: cold.id,
@@ -354,4 +357,60 @@ fn read_part(victim: &Victim, slice_bytes: u64) -> Result<Vec<u8>, ReadError> {
     })?;
     bytes.truncate(read);
     Ok(bytes)
+}
+
+#[cfg(test)]
+mod tests {
+    use dunlin_protocol::register::Change;
+    use dunlin_protocol::{Ballot, Content, KeyspaceId, Millis, PartitionId, Record, Stamp};
+
+    use super::*;
+    use crate::disk::MemoryDisk;
+    use crate::options::Options;
+
+    /// Overwrites all of 100 keys but the first. Returns the lookups of collection.
+    fn collect(spoil: impl Fn(&Engine, &Place)) -> u64 {
+        let options = Options {
+            segment_bytes: 64 << 10,
+            lazy_collection: false,
+            ..Options::default()
+        };
+        let opened = Engine::open(Arc::new(MemoryDisk::new()), options);
+        let (engine, names) = (opened.expect("opens").0, Vec::from_iter(0..100_u8));
+        let key = |at: usize| KeyRef {
+            partition: PartitionId(1),
+            keyspace: KeyspaceId::DEFAULT,
+            key: &names[at..=at],
+        };
+        for (at, time) in (0..100).chain(1..100).zip(1..) {
+            let (stamp, value) = (
+                Stamp::new(Millis(time), 0, 1),
+                Content::value(vec![7; 1_000]),
+            );
+            let (record, ballot) = (Record::plain(stamp, value, Millis::NONE), Ballot::ZERO);
+            let store = |_: &_| ((), Some(Change::Store { ballot }));
+            (engine.update(key(at), Some(&record), Millis(1), store)).expect("stores");
+            while engine.write_pending().expect("writes") {}
+        }
+        let held = || (engine.entry(key(0)).expect("reads").register.record).expect("is stored");
+        let place = held().place;
+        spoil(&engine, &place);
+        let looks = || engine.memtable.hot_looks().0 + engine.memtable.hot_looks().1;
+        let before = looks();
+        while engine.maintain(1 << 20).expect("maintains") || engine.rest().expect("rests") {}
+        let looks = looks() - before;
+        assert!(engine.segments.get(place.segment).is_none());
+        engine.load(key(0), &held()).expect("it has moved");
+        looks
+    }
+
+    #[test]
+    fn marks_spare_lookups_and_a_wrong_one_loses_nothing() {
+        let mark = |engine: &Engine, place: &Place| {
+            let segment = engine.segments.get(place.segment).expect("is open");
+            segment.dead_records.mark(place);
+        };
+        let (right, wrong) = (collect(|_, _| ()), collect(mark));
+        assert!(right + 30 < wrong, "{right}, {wrong}");
+    }
 }

@@ -22,8 +22,8 @@ pub(crate) struct GarbageCollection {
     /// Segments that were ever postponed.
     pub(crate) postponed: BTreeSet<SegmentId>,
     /// Segments that still had live bytes after their large records were moved. They were written
-    /// when [`inline_bytes`](crate::Options::inline_bytes) was smaller, so all their records are
-    /// looked up.
+    /// when [`inline_bytes`](crate::Options::inline_bytes) was smaller, or a record that was marked
+    /// as dead is in use again. So all their records are looked up.
     pub(crate) with_small: BTreeSet<SegmentId>,
 }
 
@@ -39,7 +39,8 @@ pub(crate) struct Victim {
     pub(crate) cold_end: u64,
     /// The copies are synced up to this offset.
     pub(crate) synced: u64,
-    /// Records up to this length are not looked up, because they are part of the index.
+    /// Records up to this length are not looked up, because they are part of the index. Neither are
+    /// those that are marked as dead. With `None`, all are.
     pub(crate) skipped_len: Option<usize>,
     pub(crate) moved: Vec<Moved>,
     /// The live records by offset, once a damaged frame has hidden where the next one begins.

@@ -10,7 +10,7 @@ use crate::log::segment::{PERHAPS_DEAD, SEGMENT_HEADER_LEN, Segment};
 use crate::place::SegmentId;
 use crate::sync::atomic::Ordering;
 
-/// There may be as much garbage as live data, plus this many segments.
+/// There may be twice as much garbage as live data, plus this many segments.
 const GARBAGE_SEGMENTS: u64 = 16;
 /// A segment with this percentage of dead bytes is collected even within the budget.
 const CHEAP_PERCENT: u8 = 90;
@@ -84,7 +84,7 @@ impl Engine {
         drop(manifest);
         let is_lazy = dead > 0 && all_dead < self.garbage_budget(live);
         self.backlog.is_lazy.store(is_lazy, Ordering::Relaxed);
-        let limit = live + GARBAGE_SEGMENTS * self.options.segment_bytes;
+        let limit = 2 * live + GARBAGE_SEGMENTS * self.options.segment_bytes;
         self.backpressure.set_too_much_garbage(dead > limit);
         dead > limit / 2
     }
@@ -93,13 +93,11 @@ impl Engine {
     /// limit for writes, and small enough to be collected before the disk fills.
     fn garbage_budget(&self, live: u64) -> u64 {
         let was_full = (self.backlog.was_full).fetch_or(self.is_disk_full(), Ordering::Relaxed);
-        if !self.options.lazy_collection || was_full || self.log.is_idle() || self.is_disk_short() {
+        let is_resting = self.log.is_idle() && !self.backlog.is_paused.load(Ordering::Relaxed);
+        if !self.options.lazy_collection || was_full || is_resting || self.is_disk_short() {
             return 0;
         }
-        let small = live / 10 * 7;
-        let large = live / 3 + GARBAGE_SEGMENTS / 2 * self.options.segment_bytes;
-        let free = self.disk.free_bytes().unwrap_or(u64::MAX);
-        small.min(large).min(free / 4)
+        live.min(self.disk.free_bytes().unwrap_or(u64::MAX) / 4)
     }
 
     /// Returns the segment with the largest share of dead bytes, among those that are worth
@@ -154,19 +152,34 @@ impl Engine {
                 || dead * 100 > written * u64::from(percent))
     }
 
-    /// Whether a flush would remove a segment: nothing refers to it now, but the last flush does
-    /// not say so.
-    pub(crate) fn waits_for_flush(&self) -> bool {
+    /// Returns the segments that a flush would remove: nothing refers to them now, but the last
+    /// flush does not say so.
+    pub(crate) fn emptied_segments(&self) -> Vec<Arc<Segment>> {
         let manifest = self.lock_manifest();
-        let mut covered = manifest
-            .segments
-            .iter()
-            .filter(|(_, listing)| listing.is_before(manifest.position));
-        covered.any(|(id, listing)| {
-            let is_empty = |segment: Arc<Segment>| segment.live() == 0 && !segment.is_held();
-            // A cold segment may have died before any flush knew that something in it was live.
-            (listing.live > 0 || listing.is_cold) && self.segments.get(*id).is_some_and(is_empty)
-        })
+        // A cold segment may have died before any flush knew that something in it was live.
+        let listed = (manifest.segments.iter())
+            .filter(|(_, it)| it.is_before(manifest.position) && (it.live > 0 || it.is_cold));
+        let segments = listed.filter_map(|(id, _)| self.segments.get(*id));
+        segments
+            .filter(|it| it.live() == 0 && !it.is_held())
+            .collect()
+    }
+
+    /// Whether emptied segments need a flush of their own. Under load they wait for the next one
+    /// that the log needs, since each flush leads to compactions.
+    pub(crate) fn is_flush_worth_it(&self) -> bool {
+        let emptied = self.emptied_segments();
+        if emptied.is_empty() {
+            return false;
+        }
+        let is_urgent = |it: &Arc<Segment>| {
+            it.expiring_since().is_some() || it.is_rotten.load(Ordering::Relaxed)
+        };
+        let bytes: u64 = emptied.iter().map(|it| it.written()).sum();
+        let budget = self.garbage_budget(self.segments.live().values().sum());
+        self.log.is_idle()
+            || emptied.iter().any(is_urgent)
+            || bytes >= (budget / 2).min(self.options.log_limit())
     }
 }
 
