@@ -13,13 +13,13 @@ pub struct Placement {
     extension: Option<Extension>,
     /// Each list once. With few members there are few lists, and they stay in the processor's
     /// cache.
-    lists: Vec<(PreferenceList, Replicas)>,
+    lists: Vec<(Arc<PreferenceList>, Replicas)>,
     /// For each assignment, the index of each partition's list.
     rows: Vec<Vec<u32>>,
     /// For each assignment, its partitions in groups. Only scans need them.
     groups: Vec<OnceLock<Vec<ReplicaGroup>>>,
     /// The list of the members that keep the topology.
-    keepers: PreferenceList,
+    keepers: Arc<PreferenceList>,
     /// A number for the region of each member.
     regions: BTreeMap<NodeId, u16>,
 }
@@ -49,7 +49,7 @@ impl Placement {
         let mut place = |replicas| {
             *places.entry(replicas).or_insert_with(|| {
                 let list = PreferenceList::new(replicas).in_regions(&regions);
-                lists.push((list, Replicas::clone(replicas)));
+                lists.push((Arc::new(list), Replicas::clone(replicas)));
                 lists.len() as u32 - 1
             })
         };
@@ -57,7 +57,7 @@ impl Placement {
         let rows = assignments.map(|a| a.partitions.iter().map(&mut place).collect());
         let rows = rows.collect();
         Self {
-            keepers: PreferenceList::new(&topology.keepers).in_regions(&regions),
+            keepers: Arc::new(PreferenceList::new(&topology.keepers).in_regions(&regions)),
             groups: vec![OnceLock::new(); topology.assignments.len()],
             regions,
             topology,
@@ -118,6 +118,15 @@ impl Placement {
         keyspace: KeyspaceId,
         partition: PartitionId,
     ) -> Option<&PreferenceList> {
+        self.shared_list(keyspace, partition).map(|it| &**it)
+    }
+
+    /// Like [`preference_list`](Self::preference_list), for a caller that keeps the list.
+    pub fn shared_list(
+        &self,
+        keyspace: KeyspaceId,
+        partition: PartitionId,
+    ) -> Option<&Arc<PreferenceList>> {
         if keyspace == KeyspaceId::TOPOLOGY {
             return Some(&self.keepers);
         }
@@ -163,7 +172,7 @@ impl Placement {
         &self,
         keyspace: KeyspaceId,
         partition: PartitionId,
-    ) -> Option<&(PreferenceList, Replicas)> {
+    ) -> Option<&(Arc<PreferenceList>, Replicas)> {
         let assignment = self.topology.keyspace(keyspace)?.assignment;
         let place = self.rows[usize::from(assignment)].get(usize::from(partition.0))?;
         self.lists.get(*place as usize)

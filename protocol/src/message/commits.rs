@@ -56,6 +56,11 @@ impl Commits {
         self.0.len() >= Self::MAX_COUNT
     }
 
+    /// Returns their keys.
+    pub fn keys(&self) -> impl Iterator<Item = (KeyspaceId, PartitionId, &Key)> {
+        self.0.iter().map(|it| (it.keyspace, it.partition, &it.key))
+    }
+
     /// Returns the Commits in the order in which they were added.
     pub fn into_calls(self) -> impl Iterator<Item = RegisterCall> {
         let call = |it: Commit| RegisterCall {

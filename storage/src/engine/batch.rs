@@ -167,7 +167,7 @@ impl Engine {
     }
 
     /// Brings the entries of these keys into the processor's cache, as far as they are in memory.
-    pub(super) fn touch_many(&self, keys: &[KeyRef<'_>]) {
+    pub fn touch_many(&self, keys: &[KeyRef<'_>]) {
         drop(self.begin_pass(keys));
     }
 

@@ -261,6 +261,10 @@ impl LogTail {
         Ok((place, position))
     }
 
+    pub(crate) fn has_pending(&self) -> bool {
+        self.lock().is_pending()
+    }
+
     pub(crate) fn defer_commits(&self) {
         self.lock().defers_commits = true;
     }

@@ -169,7 +169,7 @@ impl Engine {
                     self.log.defer_batch();
                     return Ok(false);
                 }
-                written => written.map_err(WriteError::io(run.segment.id.file_name()))?,
+                written => written.map_err(|it| WriteError::io(run.segment.id.file_name())(it))?,
             }
             writer.end = run.end();
             writer.is_dirty = true;
@@ -228,10 +228,7 @@ impl Engine {
     fn sync(&self, writer: &mut Writer) -> Result<(), WriteError> {
         let segment = &writer.current;
         let watch = Stopwatch::start();
-        segment
-            .file
-            .sync()
-            .map_err(WriteError::io(segment.id.file_name()))?;
+        (segment.file.sync()).map_err(|it| WriteError::io(segment.id.file_name())(it))?;
         writer.is_dirty = false;
         self.durability.set_unsynced(false);
         writer.synced = segment.position(writer.end).0;

@@ -64,6 +64,11 @@ impl Engine {
         }
     }
 
+    /// Whether something waits for the writer thread.
+    pub fn has_pending(&self) -> bool {
+        self.log.has_pending()
+    }
+
     /// Blocks until something is pending or `timeout` is over. Returns whether something is
     /// pending.
     pub fn wait_pending(&self, timeout: Duration) -> bool {

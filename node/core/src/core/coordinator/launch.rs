@@ -1,6 +1,7 @@
 //! The first steps of an operation: choose its machine, and look for a later version on the disk
 //! before a plain write is sent.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use dunlin_protocol::{
@@ -256,10 +257,10 @@ pub(super) fn list_for(
     keyspace: KeyspaceId,
     partition: PartitionId,
     cx: &Context<'_>,
-) -> Option<PreferenceList> {
-    let list = cx.placement.preference_list(keyspace, partition)?;
+) -> Option<Arc<PreferenceList>> {
+    let list = cx.placement.shared_list(keyspace, partition)?;
     Some(match requester {
-        Requester::Job(_, Route::Only(from)) => list.only(from),
+        Requester::Job(_, Route::Only(from)) => Arc::new(list.only(from)),
         _ => list.clone(),
     })
 }

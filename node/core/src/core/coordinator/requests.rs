@@ -1,6 +1,7 @@
 //! [`Requests`]: the requests about one key that wait for the answers of its replicas.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use dunlin_protocol::message::RegisterCall;
@@ -9,8 +10,12 @@ use dunlin_protocol::{
     Key, KeyspaceId, Millis, NodeId, PartitionId, PreferenceList, ReplicaSet, Tick,
 };
 use dunlin_protocol::{RegionAnswers, Topology};
+use smallvec::{SmallVec, smallvec};
 
 use super::RequestId;
+
+/// One item for each replica. The usual three need no allocation.
+type PerReplica<T> = SmallVec<[T; 3]>;
 
 /// The requests that a machine has sent to the replicas of a key.
 pub(super) struct Requests {
@@ -19,10 +24,10 @@ pub(super) struct Requests {
     pub(super) keyspace: KeyspaceId,
     pub(super) key: Key,
     pub(super) partition: PartitionId,
-    pub(super) list: PreferenceList,
+    pub(super) list: Arc<PreferenceList>,
     /// The latest request to each replica. Only its answer counts. A new round of the machine asks
     /// again, wherever it needs an answer.
-    sent: Vec<Option<Sent>>,
+    sent: PerReplica<Option<Sent>>,
     /// The oldest open Commit to each replica. Its answer counts although other requests have
     /// followed: on a busy key, the next Accept always leaves before that answer arrives.
     commits: Vec<Sent>,
@@ -33,7 +38,7 @@ pub(super) struct Requests {
     /// Number of round trips. One ends when a replica is asked again, or when all have answered.
     pub(super) round_trips: u32,
     /// Size of each replica's last answer. The machine has forgotten the earlier ones.
-    answer_bytes: Vec<usize>,
+    answer_bytes: PerReplica<usize>,
     /// The nodes that have answered, and how long each took the last time. Only a receipt needs
     /// that.
     took: Option<Vec<(NodeId, Duration)>>,
@@ -79,19 +84,19 @@ impl Requests {
         keyspace: KeyspaceId,
         key: Key,
         partition: PartitionId,
-        list: PreferenceList,
+        list: Arc<PreferenceList>,
     ) -> Self {
         Self {
             deleting: 0,
             keyspace,
             key,
             partition,
-            sent: vec![None; list.nodes.len()],
+            sent: smallvec![None; list.nodes.len()],
             commits: Vec::new(),
             sequence: 0,
             asked: ReplicaSet::EMPTY,
             round_trips: 0,
-            answer_bytes: vec![0; list.nodes.len()],
+            answer_bytes: smallvec![0; list.nodes.len()],
             took: None,
             list,
         }
@@ -99,7 +104,7 @@ impl Requests {
 
     /// Creates the requests that follow these once the key has other replicas. Their sequence
     /// continues. So no late answer to an earlier request passes for an answer to one of them.
-    pub(super) fn moved_to(&self, list: PreferenceList) -> Self {
+    pub(super) fn moved_to(&self, list: Arc<PreferenceList>) -> Self {
         Self {
             sequence: self.sequence,
             round_trips: self.round_trips,

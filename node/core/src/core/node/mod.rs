@@ -6,6 +6,7 @@ mod computations;
 mod damage;
 mod feed;
 mod hot;
+mod inputs;
 mod machines;
 mod metrics;
 mod observation;
@@ -53,7 +54,7 @@ use feed::Feed;
 use machines::{Jobs, Machines};
 pub use metrics::{NodeMetrics, PeerMetrics};
 use status::Backlog;
-use time::{Moment, is_routine};
+use time::Moment;
 
 /// The state that a node starts with, and its settings.
 #[derive(Clone, Debug)]
@@ -288,91 +289,6 @@ impl Node {
         } else {
             Tick::NEVER
         }
-    }
-
-    /// Handles one event. Everything that follows from it goes to the outbox before this returns.
-    pub fn handle(&mut self, now: Now, input: Input, out: &mut dyn Outbox) {
-        if self.tracer.is_on() {
-            let topology = self.gossip.placement().topology();
-            self.tracer.see(now.tick, &input, topology);
-        }
-        let is_routine = is_routine(&input);
-        let moment = match self.moment {
-            Some(moment) if is_routine && moment.machine == now => moment,
-            _ => self.read_time(now),
-        };
-        self.moment = is_routine.then_some(moment);
-        let now = moment.own;
-        self.route(now, moment.cluster, input, out);
-        self.gossip.serve_timekeeper(now, out);
-        if self.replica.audit.lacks_chunks() || self.machines.jobs.chunks.is_wanted() {
-            let wall = self.time(now);
-            while self.with_jobs(Now { wall, ..now }, out, |jobs, cx| {
-                jobs.chunks.fetch_next(cx)
-            }) {}
-        }
-        self.start_computations(moment.cluster, out);
-        if self.extend_at <= now.tick {
-            self.extend_at = Tick::NEVER;
-        }
-        if let Some(until) = self.next_reserve(self.time(now)) {
-            if self.peers.count_alive() <= 1 {
-                self.extend_at = now.tick + dunlin_protocol::RESERVE_STEP * 3 / 4;
-            }
-            self.unreserved.note(now.tick, true);
-            out.store_reserve(until);
-        }
-        // Small changes are normally stored later. A stopping node has no later.
-        let keep_at = if self.is_stopping {
-            Tick::NEVER
-        } else {
-            now.tick
-        };
-        self.gossip.store(keep_at, out);
-        if self.feed.len() > 0 {
-            let wall = self.time(now);
-            self.advance_feed(Now { wall, ..now }, out);
-        }
-        let is_awaited = self.feed.waits_for_log() || self.machines.jobs.catch_up.waits_for_log();
-        self.replica.release_commits(is_awaited);
-        while let Some(read) = self.replica.reads.pop() {
-            out.read(read);
-        }
-        self.gossip.topologies.connect(out);
-        self.gossip.stop_if_removed(out);
-        if self.tracer.is_on() {
-            self.tracer.flush(now.tick, out);
-        }
-        debug_assert!(
-            self.dispatch.is_drained(),
-            "no reply waits for the next input"
-        );
-        if cfg!(debug_assertions) {
-            self.machines.check();
-            let is_counted = self.machines.coordinator.in_flight() > 0 || self.shedding.is_idle();
-            debug_assert!(is_counted, "each admitted request is answered");
-        }
-    }
-
-    /// Returns the new end of the hybrid clock's reserve if it has to be stored now.
-    fn next_reserve(&mut self, wall: Millis) -> Option<Millis> {
-        if !self.clock.is_confirmed() {
-            // A reserve that came from a clock hours ahead would stop the node from generating
-            // stamps for hours after its next start.
-            return None;
-        }
-        let until = self.clock.wants_reserve(wall)?;
-        // The clock asks again until the reserve is durable. Each slightly later end would cost a
-        // write.
-        if until < self.reserve_asked + dunlin_protocol::RESERVE_STEP / 2 {
-            return None;
-        }
-        if !self.reserve_asked.is_some() {
-            self.gossip.lives.resume(wall);
-            self.replica.cuts.resume(wall);
-        }
-        self.reserve_asked = until;
-        Some(until)
     }
 
     /// Hands an event to the part that it concerns.

@@ -30,7 +30,13 @@ pub(super) fn is_routine(input: &Input) -> bool {
             request,
             ClientRequest::Operate(_) | ClientRequest::OperateAt(..)
         ),
-        Input::PeerRequest { request, .. } => matches!(request, PeerRequest::Register(_)),
+        Input::PeerRequest { request, .. } => matches!(
+            request,
+            PeerRequest::Register(_)
+                | PeerRequest::Commits(_)
+                | PeerRequest::Operate(_)
+                | PeerRequest::OperateAt(..)
+        ),
         Input::PeerReply { request_id, .. } => matches!(
             RequestId(*request_id).owner(),
             Owner::Operation | Owner::Proposer

@@ -4,19 +4,46 @@ use std::collections::VecDeque;
 
 use dunlin_protocol::message::{PeerReplyBody, RegisterCall, RepairReply};
 use dunlin_protocol::register::RegisterReply;
-use dunlin_protocol::{Mark, Status, Tick};
+use dunlin_protocol::{Ballot, Mark, Stamp, Status, Tick};
 use dunlin_storage::{Engine, Position};
 
 use super::{Answered, Asker, fits, refuse};
 use crate::core::shares::{Amount, Charge, Claim, Shares};
 
 /// A reply, its charge against the shares, and when it was queued.
-type Waiting = (Answered, Option<Charge>, Tick);
+type Waiting = (Asker, Body, Option<Charge>, Tick);
+
+/// The body of a reply in little space, because one that arrives out of order shifts those after
+/// it. The votes for writes and proposals need no allocation.
+enum Body {
+    Written(Stamp),
+    Accepted(Ballot),
+    Other(Box<PeerReplyBody>),
+}
+
+impl Body {
+    #[inline]
+    fn pack(body: PeerReplyBody) -> Self {
+        match body {
+            PeerReplyBody::Register(RegisterReply::Written { stamp }) => Self::Written(stamp),
+            PeerReplyBody::Register(RegisterReply::Accepted { ballot }) => Self::Accepted(ballot),
+            body => Self::Other(Box::new(body)),
+        }
+    }
+
+    #[inline]
+    fn unpack(self) -> PeerReplyBody {
+        match self {
+            Self::Written(stamp) => PeerReplyBody::Register(RegisterReply::Written { stamp }),
+            Self::Accepted(ballot) => PeerReplyBody::Register(RegisterReply::Accepted { ballot }),
+            Self::Other(body) => *body,
+        }
+    }
+}
 
 pub(crate) struct ReplyQueue {
-    /// Ordered by log position. Replies are boxed, because one that arrives out of order shifts
-    /// those after it.
-    queue: VecDeque<(Position, Box<Waiting>)>,
+    /// Ordered by log position.
+    queue: VecDeque<(Position, Waiting)>,
     used: Amount,
     capacity: Amount,
     shares: Shares,
@@ -98,7 +125,7 @@ impl ReplyQueue {
             Some((last, _)) if *last > position => queue.partition_point(|(at, _)| *at <= position),
             _ => queue.len(),
         };
-        queue.insert(at, (position, Box::new(((asker, body), charge, now))));
+        queue.insert(at, (position, (asker, Body::pack(body), charge, now)));
         debug_assert!(
             queue.get(at + 1).is_none_or(|(next, _)| position < *next),
             "no reply leaves before what it shows is durable"
@@ -112,7 +139,8 @@ impl ReplyQueue {
         if !is_poisoned && *position > engine.durable_upto() {
             return None;
         }
-        let (mut answered, charge, since) = *self.queue.pop_front()?.1;
+        let (asker, body, charge, since) = self.queue.pop_front()?.1;
+        let mut answered = (asker, body.unpack());
         self.shares.release(charge);
         self.used.count -= 1;
         self.used.bytes -= value_bytes(&answered.1);

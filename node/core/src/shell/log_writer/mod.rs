@@ -138,6 +138,20 @@ impl LogWriter {
         })
     }
 
+    /// Notes that the node begins a turn. Until it ends, no batch follows the present one.
+    pub(crate) fn begin_turn(&self) {
+        self.shared.lock().is_in_turn = true;
+    }
+
+    pub(crate) fn end_turn(&self) {
+        let mut state = self.shared.lock();
+        state.is_in_turn = false;
+        if std::mem::take(&mut state.awaits_turn) {
+            drop(state);
+            self.shared.order(|orders| orders.log = true);
+        }
+    }
+
     /// Orders the clock's reserve to be stored.
     pub(crate) fn reserve(&self, until: Millis) {
         self.shared
@@ -310,6 +324,21 @@ mod tests {
             self.progressed().notified().await;
             self.take_progress()
         }
+    }
+
+    #[test]
+    fn a_batch_that_the_node_still_fills_follows_the_end_of_its_turn() {
+        with_writer(async |_, _, writer| {
+            let take_order = || std::mem::take(&mut writer.shared.lock().orders).log;
+            take_order();
+            writer.begin_turn();
+            writer.shared.order_next(true);
+            assert!(!take_order());
+            writer.end_turn();
+            assert!(take_order());
+            writer.shared.order_next(true);
+            assert!(take_order(), "no turn is open");
+        });
     }
 
     #[test]

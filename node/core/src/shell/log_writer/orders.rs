@@ -65,6 +65,9 @@ pub(super) struct State {
     pub(super) progress: Progress,
     /// When the writer thread began its present step. `None` between steps.
     pub(super) busy_since: Option<Instant>,
+    /// Whether the node is in a turn, and whether the next batch waits for its end.
+    pub(super) is_in_turn: bool,
+    pub(super) awaits_turn: bool,
 }
 
 /// What the writer is to do next.
@@ -104,10 +107,16 @@ impl Shared {
         self.ordered_task.notify_one();
     }
 
-    /// Orders the next batch of the log. For the writer itself, which is awake.
-    pub(super) fn order_next(&self) {
-        self.lock().orders.log = true;
-        self.ordered_task.notify_one();
+    /// Orders the next batch of the log. For the writer itself, which is awake. If the node is
+    /// still adding to a batch that `is_pending`, the rest of its turn would need another sync.
+    pub(super) fn order_next(&self, is_pending: bool) {
+        let mut state = self.lock();
+        if is_pending && state.is_in_turn {
+            state.awaits_turn = true;
+        } else {
+            state.orders.log = true;
+            self.ordered_task.notify_one();
+        }
     }
 
     pub(super) fn order_maintenance(&self) {

@@ -60,7 +60,7 @@ impl Work {
                     shared.report(|p| p.log = true);
                     // More may be pending by now. The engine wakes the writer only if nothing was
                     // pending before.
-                    shared.order_next();
+                    shared.order_next(self.engine.has_pending());
                 }
                 Ok(false) => {}
                 Err(error) => {

@@ -18,10 +18,10 @@ use tokio::time::{Instant, sleep_until, timeout};
 use super::Interceptor;
 use super::joining::Waiting;
 use super::meter::{Meter, Questions};
+use super::turn::Turn;
 use crate::core::{ColdRead, Computation, Computed, Input, Node, Outbox, ReplyTo, Span};
 use crate::shell::log_writer::{LogWriter, Progress};
 use crate::shell::readers::Readers;
-use crate::shell::thread::{AbortOnDrop, spawn_local};
 use crate::shell::transport::{Membership, Receiver, Transport};
 use crate::shell::worker::Worker;
 
@@ -75,10 +75,7 @@ pub(super) struct Driver {
     pub(super) alarm: Cell<Tick>,
     /// Notified if the node needs its timeout earlier than that.
     pub(super) earlier: Notify,
-    /// Notified at the first input of a turn.
-    pub(super) turn: Arc<Notify>,
-    /// The latest reading of the clocks in the present turn. `None` between turns.
-    pub(super) turn_time: Cell<Option<Now>>,
+    pub(super) turn: Turn,
     pub(super) meter: Meter,
     pub(super) questions: RefCell<Questions>,
     /// Takes the machines that want to join, if the binary lets any.
@@ -122,73 +119,6 @@ impl Driver {
         }
     }
 
-    /// Starts the tasks that every write wakes. Within [`run_parts`](Self::run_parts), they would
-    /// have all other parts polled, too. They do not keep the driver alive.
-    pub(super) fn spawn_busy_parts(self: &Rc<Self>) -> [AbortOnDrop; 2] {
-        let parts: [(_, fn(&Self)); 2] = [
-            (self.turn.clone(), Self::end_turn),
-            (self.writer.progressed(), |it| {
-                it.take_in(it.writer.take_progress())
-            }),
-        ];
-        parts.map(|(due, step)| {
-            let driver = Rc::downgrade(self);
-            AbortOnDrop(spawn_local(async move {
-                loop {
-                    due.notified().await;
-                    if let Some(driver) = driver.upgrade() {
-                        step(&driver);
-                    }
-                }
-            }))
-        })
-    }
-
-    /// Ends the turn once all inputs that have arrived are handled. Only then does the log writer
-    /// start, so it writes them in one batch.
-    fn end_turn(&self) {
-        self.turn_time.set(None);
-        self.engine.end_turn();
-        let wanted = self.node.borrow().next_timeout();
-        if wanted < self.alarm.get() {
-            self.alarm.set(wanted);
-            self.earlier.notify_one();
-        }
-    }
-
-    /// Reads the clocks for an input, and begins a turn if none is open.
-    fn begin_input(&self) -> Now {
-        let now = self.now();
-        let mut node = self.node.borrow_mut();
-        if node.sees_clock_step(now) {
-            let total = (self.suspended)();
-            node.note_suspend(total.saturating_sub(self.was_suspended.replace(total)));
-        }
-        if self.turn_time.replace(Some(now)).is_none() {
-            self.turn.notify_one();
-        }
-        now
-    }
-
-    #[inline]
-    fn handle(&self, now: Now, input: Input) {
-        if let Some(interceptor) = self.interceptor.get().filter(|it| it.wants(&input)) {
-            return interceptor.hold(input);
-        }
-        let watch = |is_busy| self.watch.as_ref().map_or((), |watch| watch(is_busy));
-        let mut node = self.node.borrow_mut();
-        watch(true);
-        let timed = Node::timed_step(&input).map(|step| (step, Instant::now()));
-        node.handle(now, input, &mut &*self);
-        if let Some((step, began)) = timed {
-            node.note_step(step, began.elapsed());
-        }
-        watch(false);
-        if let Some(hooks) = self.hooks.get() {
-            (hooks.observe)(&mut node);
-        }
-    }
-
     /// Gives the node the results of its reads.
     async fn report_reads(&self) {
         loop {
@@ -213,7 +143,7 @@ impl Driver {
     }
 
     /// Tells the node of the writer's progress.
-    fn take_in(&self, progress: Progress) {
+    pub(super) fn take_in(&self, progress: Progress) {
         if let Some(until) = progress.reserved {
             self.receive(Input::Reserved { until });
         }
@@ -280,12 +210,7 @@ impl Driver {
 
 impl Receiver for Driver {
     fn receive(&self, input: Input) {
-        self.handle(self.begin_input(), input);
-    }
-
-    fn receive_more(&self, input: Input) {
-        let now = self.turn_time.get().unwrap_or_else(|| self.begin_input());
-        self.handle(now, input);
+        self.take(input);
     }
 
     fn epoch(&self) -> Epoch {

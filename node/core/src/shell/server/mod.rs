@@ -13,6 +13,7 @@ mod liveness;
 mod meter;
 mod opened;
 mod prepare;
+mod turn;
 
 pub use environment::Environment;
 pub use error::ServeError;
@@ -161,8 +162,7 @@ impl Server {
             spans: OnceCell::new(),
             alarm: Cell::new(Tick(0)),
             earlier: Notify::new(),
-            turn: Arc::default(),
-            turn_time: Cell::new(None),
+            turn: turn::Turn::default(),
             meter,
             questions: questions.into(),
             join_requests: RefCell::default(),

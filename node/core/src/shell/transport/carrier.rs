@@ -21,7 +21,7 @@ use super::emulation::Emulation;
 use super::endpoint::{self, OtherFamily};
 use super::frames::close;
 use super::peer::{Dialer, PeerLink};
-use super::receiver::{Arrival, Receiver};
+use super::receiver::Receiver;
 use super::regions::Regions;
 use super::socket::Socket;
 use super::table::{Change, Stream, Table};
@@ -300,16 +300,10 @@ impl Shared {
         self.receiver.get()?.upgrade()
     }
 
-    pub(super) fn deliver(&self, input: Input) {
-        self.deliver_at(Arrival::New, input);
-    }
-
     #[inline(always)]
-    pub(super) fn deliver_at(&self, arrival: Arrival, input: Input) {
-        match (self.receiver(), arrival) {
-            (Some(receiver), Arrival::New) => receiver.receive(input),
-            (Some(receiver), Arrival::WithPrevious) => receiver.receive_more(input),
-            (None, _) => {}
+    pub(super) fn deliver(&self, input: Input) {
+        if let Some(receiver) = self.receiver() {
+            receiver.receive(input);
         }
     }
 

@@ -17,7 +17,6 @@ use super::carrier::{HANDSHAKE_TIME, Shared};
 use super::connection_limits::Client;
 use super::ending::CertificateEnd;
 use super::frames::{FrameReader, ReadError, SendError, SendQueue, close};
-use super::receiver::Arrival;
 use super::requests::give_way;
 use super::table::{ClientStream, Stream};
 use super::tls;
@@ -264,9 +263,8 @@ async fn read_requests(
             }
             None => return Ok(()),
         };
-        let arrival = frames.take_arrival();
         // The timer is late if the wall clock has jumped.
-        if arrival == Arrival::New && stream.end.closes(&stream.client.connection, shared) {
+        if frames.take_has_read() && stream.end.closes(&stream.client.connection, shared) {
             return Ok(());
         }
         let request = ClientRequest::read(&frame)?;
@@ -280,16 +278,12 @@ async fn read_requests(
             request_id: (stream.unanswered).add(frame.request_id, &request, len, held, noted),
         };
         shared.announce_trace(reply_to, parent);
-
-        shared.deliver_at(
-            arrival,
-            Input::ClientRequest {
-                reply_to,
-                rights: stream.rights.clone(),
-                version,
-                request,
-            },
-        );
+        shared.deliver(Input::ClientRequest {
+            reply_to,
+            rights: stream.rights.clone(),
+            version,
+            request,
+        });
         give_way(frame.opcode).await;
     }
 }

@@ -17,7 +17,6 @@ use tokio::time::sleep;
 use super::audit::Audit;
 use super::budget::{Budget, Gathered};
 use super::carrier::{Shared, Transport};
-use super::receiver::Arrival;
 use super::requests::give_way;
 use super::table::{ClientStream, Stream};
 use super::tls;
@@ -122,7 +121,6 @@ impl Link {
         let mut calls = Vec::new();
         loop {
             self.guest.take(index, &mut calls).await;
-            let mut arrival = Arrival::New;
             for call in calls.drain(..) {
                 let held = lane.unanswered.reserve(call.len).await;
                 let noted = self.shared.note(&call.request, &self.rights, || {
@@ -135,16 +133,12 @@ impl Link {
                 let reply_to = ReplyTo { stream, request_id };
                 self.shared.announce_trace(reply_to, call.parent);
                 let opcode = call.request.opcode();
-                let arrival = std::mem::replace(&mut arrival, Arrival::WithPrevious);
-                self.shared.deliver_at(
-                    arrival,
-                    Input::ClientRequest {
-                        reply_to,
-                        rights: self.rights.clone(),
-                        version: self.version,
-                        request: call.request,
-                    },
-                );
+                self.shared.deliver(Input::ClientRequest {
+                    reply_to,
+                    rights: self.rights.clone(),
+                    version: self.version,
+                    request: call.request,
+                });
                 give_way(opcode).await;
             }
         }

@@ -15,7 +15,6 @@ use tokio::time::{Instant, sleep, timeout_at};
 use super::abandoned::Abandoned;
 use super::budget::{Budget, Gathered};
 use super::endpoint::MAX_STREAMS;
-use super::receiver::Arrival;
 use crate::config::ETHERNET_MTU;
 
 /// Maximum size of one write in bytes.
@@ -69,7 +68,7 @@ pub(super) struct FrameReader {
     stream: RecvStream,
     buffer: BytesMut,
     chunks: [Bytes; READ_AHEAD],
-    /// Whether bytes have arrived since the last call of `take_arrival`.
+    /// Whether bytes have arrived since the last call of `take_has_read`.
     has_read: bool,
     /// How long a frame may take after its first byte.
     stall_timeout: Duration,
@@ -117,13 +116,9 @@ impl FrameReader {
         }
     }
 
-    /// Returns when the latest frame arrived, relative to the last call.
-    pub(super) fn take_arrival(&mut self) -> Arrival {
-        if std::mem::take(&mut self.has_read) {
-            Arrival::New
-        } else {
-            Arrival::WithPrevious
-        }
+    /// Returns whether bytes have arrived since the last call.
+    pub(super) fn take_has_read(&mut self) -> bool {
+        std::mem::take(&mut self.has_read)
     }
 
     /// Reads the first frame. Its sender is not known yet, so it gets no more memory than a hello

@@ -11,12 +11,8 @@ use crate::core::{Input, Membership};
 /// Takes what arrives. Called on the transport's thread, and never from within a method of
 /// [`Transport`](super::Transport); may call these methods.
 pub trait Receiver {
-    /// Handles what arrived.
+    /// Takes what arrived. It is handled in order, at the latest when this task has yielded.
     fn receive(&self, input: Input);
-    /// Handles what arrived together with an earlier input, whose clock reading is still valid.
-    fn receive_more(&self, input: Input) {
-        self.receive(input);
-    }
     /// The node's present epoch, for `Welcome`.
     fn epoch(&self) -> Epoch;
     /// The cluster's time as the node knows it, for `Welcome`.
@@ -48,12 +44,4 @@ pub trait Receiver {
     fn keyspace_name(&self, _keyspace: KeyspaceId) -> Option<String> {
         None
     }
-}
-
-/// When a message arrived.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Arrival {
-    New,
-    /// Before the previous message of its stream was handled.
-    WithPrevious,
 }

@@ -30,7 +30,6 @@ use super::carrier::Shared;
 use super::ending::{CertificateEnd, refusal};
 use super::endpoint::{peer_window, set_windows};
 use super::frames::{FrameReader, ReadError, SendError, SendQueue, close};
-use super::receiver::Arrival;
 use super::requests::give_way;
 use crate::core::{Input, ReplyTo};
 use crate::shell::thread::spawn_local;
@@ -296,7 +295,7 @@ async fn read_frames(
         if link.is_closed() {
             return Ok(());
         }
-        deliver(shared, link, &frame, parent, frames.take_arrival())?;
+        deliver(shared, link, &frame, parent)?;
         give_way(frame.opcode).await;
     }
     Ok(())
@@ -308,7 +307,6 @@ fn deliver(
     link: &PeerLink,
     frame: &Frame,
     parent: Option<TraceParent>,
-    arrival: Arrival,
 ) -> Result<(), DecodeError> {
     let (from, request_id) = (link.node, frame.request_id);
     if frame.body.len() > SMALL_FRAME {
@@ -316,14 +314,11 @@ fn deliver(
     }
     if frame.opcode == Opcode::PeerReply {
         return PeerReply::read(frame).map(|reply| {
-            shared.deliver_at(
-                arrival,
-                Input::PeerReply {
-                    from,
-                    request_id,
-                    reply,
-                },
-            )
+            shared.deliver(Input::PeerReply {
+                from,
+                request_id,
+                reply,
+            })
         });
     }
     let reply_to = ReplyTo {
@@ -332,13 +327,10 @@ fn deliver(
     };
     shared.announce_trace(reply_to, parent);
     PeerRequest::read(frame).map(|request| {
-        shared.deliver_at(
-            arrival,
-            Input::PeerRequest {
-                from,
-                reply_to,
-                request,
-            },
-        )
+        shared.deliver(Input::PeerRequest {
+            from,
+            reply_to,
+            request,
+        })
     })
 }
