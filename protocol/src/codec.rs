@@ -269,7 +269,8 @@ impl ClientRequest {
             Self::SetAutoRemove(..) => Opcode::ClientSetAutoRemove,
             Self::Pace(_) => Opcode::ClientPace,
             Self::Hot(_) => Opcode::ClientHot,
-            Self::Batch(_) => Opcode::ClientBatch,
+            Self::Batch(batch) if batch.write_ids.is_empty() => Opcode::ClientBatch,
+            Self::Batch(_) => Opcode::ClientBatchWithIds,
             Self::Abandoned(_) => Opcode::ClientAbandoned,
             Self::ChangeRegion(..) => Opcode::ClientChangeRegion,
             Self::ReplicaScan(_) => Opcode::ClientReplicaScan,
@@ -300,7 +301,12 @@ impl ClientRequest {
             | Self::AutoRemove
             | Self::Overloaded
             | Self::AcceptClock => (),
-            Self::Batch(batch) => compact::encode_only(out, batch),
+            Self::Batch(batch) if batch.write_ids.is_empty() => compact::encode_only(out, batch),
+            Self::Batch(batch) => {
+                let to = &mut compact::Writer::begin(out);
+                batch.put(to);
+                batch.write_ids.put(to);
+            }
             Self::SetAutoRemove(millis, epoch) => encode_body(out, &(millis, epoch)),
             Self::Charge(keyspace, count) => encode_body(out, &(keyspace, count)),
             Self::Neighbors(keyspace) => encode_body(out, keyspace),
@@ -361,6 +367,9 @@ impl ClientRequest {
             Opcode::ClientHot => decode_body(opcode, &frame.body).map(Self::Hot),
             Opcode::ClientPace => decode_body(opcode, &frame.body).map(Self::Pace),
             Opcode::ClientBatch => compact::decode_batch(frame, Self::Batch),
+            Opcode::ClientBatchWithIds => compact::decode_batch(frame, |(batch, write_ids)| {
+                Self::Batch(crate::message::Batch { write_ids, ..batch })
+            }),
             Opcode::ClientRepair => empty(frame).map(|()| Self::RepairStatus),
             Opcode::ClientActivity => empty(frame).map(|()| Self::Activity),
             Opcode::ClientDiskSpace => empty(frame).map(|()| Self::DiskSpace),

@@ -168,6 +168,7 @@ impl Core {
             key: operation.key.clone(),
             action,
             expires_at,
+            write_id: None,
         };
         let mut shared = RequestOptions::at(options.consistency);
         shared.is_default = options.is_default;

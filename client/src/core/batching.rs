@@ -45,6 +45,8 @@ pub(crate) struct BatchItem {
     pub(crate) action: BatchAction,
     /// When the value of a put is to expire, whichever id it gets.
     pub(crate) expires_at: Option<Millis>,
+    /// The stamp from its [`WriteId`](crate::WriteId). In a batch, all items have one or none.
+    pub(crate) write_id: Option<OpId>,
 }
 
 /// What a single operation must know of the batch that made its first attempt.
@@ -165,10 +167,14 @@ impl Core {
             shed.is_shed = true;
             return Some(vec![shed; count]);
         };
+        let needed = match items[group.items[0]].write_id {
+            Some(_) => Version::PLAIN_WRITES,
+            None => Version::BATCHES,
+        };
         let connection = self
             .pool
             .live(node)
-            .filter(|it| it.version >= Version::BATCHES && self.trusts(it, terms.keyspace))?;
+            .filter(|it| it.version >= needed && self.trusts(it, terms.keyspace))?;
         if !super::rollback::agree_on(terms.keyspace, &terms.topology, &self.topology()) {
             return None;
         }
@@ -176,15 +182,20 @@ impl Core {
         let _permit = self.bytes.try_acquire_many(permits).ok()?;
         let sent = self.ticks.now();
         let (first, until) = self.prepare(terms, &items[group.items[0]], group, sent..deadline)?;
+        let id_at = |index: usize| match items[group.items[index]].write_id {
+            None if !first.op_id.is_zero() => Batch::op_id_of(first.op_id, index),
+            chosen => chosen.unwrap_or(OpId::ZERO),
+        };
         let item = |(index, at): (usize, &usize)| {
             let BatchItem {
                 key,
                 action,
                 expires_at,
+                ..
             } = &items[*at];
             let mut action = action.clone();
             if let (BatchAction::Write { ttl_millis, .. }, Some(time)) = (&mut action, expires_at) {
-                *ttl_millis = ttl_until(*time, Batch::op_id_of(first.op_id, index));
+                *ttl_millis = ttl_until(*time, id_at(index));
             }
             (key.clone(), action)
         };
@@ -195,6 +206,11 @@ impl Core {
             group.items.iter().enumerate().map(item).collect(),
         );
         batch.is_background = terms.is_background;
+        batch.write_ids = group
+            .items
+            .iter()
+            .filter_map(|at| items[*at].write_id)
+            .collect();
         let numbers = if terms.is_observed {
             Vec::new()
         } else {
@@ -223,11 +239,7 @@ impl Core {
             failure,
             is_shed: false,
             result,
-            op_id: if first.op_id.is_zero() {
-                OpId::ZERO
-            } else {
-                Batch::op_id_of(first.op_id, index)
-            },
+            op_id: id_at(index),
             number: numbers.get(index).copied(),
         };
         Some(results.into_iter().enumerate().map(attempt).collect())
@@ -238,10 +250,10 @@ impl Core {
         let Some(observer) = &self.options.observer else {
             return Vec::new();
         };
-        let began = |index| {
+        let began = |index: usize| {
             // An observer takes an id for one that the application has chosen.
             let operation = Operation {
-                op_id: OpId::ZERO,
+                op_id: batch.write_ids.get(index).copied().unwrap_or(OpId::ZERO),
                 ..batch.operation(index)?
             };
             Some(match batch.consistency {

@@ -31,7 +31,9 @@ impl Call<'_> {
         let mut tried_in = None;
         if let Some(first) = first.take_if(|it| it.tried.is_some()) {
             let keyspace = first.keyspace;
-            if let Some(ended) = Box::pin(self.resume(first)).await {
+            if self.draft.write_id.is_some() {
+                (is_in_doubt, tried_in) = (true, Some(keyspace));
+            } else if let Some(ended) = Box::pin(self.resume(first)).await {
                 return Ok((keyspace, ended));
             }
             timeout = self.left();

@@ -37,6 +37,9 @@ pub struct Batch {
     pub items: Vec<(Key, BatchAction)>,
     /// Whether the batch is part of bulk work that the client paces.
     pub is_background: bool,
+    /// The id of each write, if remote clients have chosen them, and may have sent the writes
+    /// before. `op_id` then only tells when the batch left. Needs version 5.
+    pub write_ids: Vec<OpId>,
 }
 
 /// What a batch does with a key.
@@ -204,6 +207,7 @@ impl Batch {
             epoch: first.epoch,
             items,
             is_background: false,
+            write_ids: Vec::new(),
         }
     }
 
@@ -212,12 +216,18 @@ impl Batch {
         Stamp::from_hlc(first.hlc().saturating_add(index as u64), first.origin())
     }
 
+    /// Returns the stamp of the write with this index.
+    pub fn stamp_at(&self, index: usize) -> OpId {
+        let chosen = self.write_ids.get(index).copied();
+        chosen.unwrap_or_else(|| Self::op_id_of(self.op_id, index))
+    }
+
     /// Whether any key is written.
     pub fn is_write(&self) -> bool {
         self.items.iter().any(|(_, action)| action.is_write())
     }
 
-    /// Returns the single operation that the key with this index stands for.
+    /// Returns the single operation that the key with this index stands for, without its write id.
     pub fn operation(&self, index: usize) -> Option<Operation> {
         let (key, action) = self.items.get(index)?;
         Some(Operation {

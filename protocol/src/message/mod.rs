@@ -133,10 +133,11 @@ pub enum Opcode {
     ClientAbandoned = 0x65,
     ClientSettings = 0x66,
     ClientChangeSetting = 0x67,
+    ClientBatchWithIds = 0x68,
 }
 
 impl Opcode {
-    const ALL: [Self; 65] = [
+    const ALL: [Self; 66] = [
         Self::Hello,
         Self::Welcome,
         Self::Trace,
@@ -185,6 +186,7 @@ impl Opcode {
         Self::ClientCount,
         Self::ClientHot,
         Self::ClientBatch,
+        Self::ClientBatchWithIds,
         Self::PeerBatch,
         Self::PeerOutage,
         Self::ClientAutoRemove,
@@ -245,7 +247,7 @@ impl Opcode {
             | Self::ClientReplicaScan => Version(2),
             Self::ClientAcceptClock => Version::ACCEPT_CLOCK,
             Self::ClientLearnTopology => Version::LEARN_TOPOLOGY,
-            Self::PeerTime => Version::PLAIN_WRITES,
+            Self::PeerTime | Self::ClientBatchWithIds => Version::PLAIN_WRITES,
             Self::PeerSettle => Version::FAR_WORK,
             Self::PeerRunning | Self::PeerDeleting | Self::PeerContended | Self::PeerDrops => {
                 Version::BOOKKEEPING

@@ -2,8 +2,9 @@
 
 use std::time::Duration;
 
-use dunlin_client::{Level, Setting, WriteId};
-use dunlin_sim::Cluster;
+use dunlin_client::{Client, Error, Level, Setting, Status, Write, WriteId};
+use dunlin_protocol::Mark;
+use dunlin_sim::{Cluster, Fault};
 
 fn cluster() -> Cluster {
     Cluster::new(3).version(4).steady().seeds(0..1)
@@ -87,6 +88,85 @@ fn a_retry_with_an_unmarked_default_ttl_is_recognized() {
         assert_eq!(transact(1).await?, results);
         assert!(client.put("a", 2).op_id(single).await.is_err());
         assert!(transact(2).await.is_err());
+        Ok(())
+    });
+}
+
+/// Returns puts of the keys `0..count`, with write ids that are `age_millis` old.
+async fn puts_with_ids(client: &Client, count: u64, age_millis: u64) -> Result<Vec<Write>, Error> {
+    let time = (client.confirm_time().await?.0 - age_millis) * 1_000;
+    let put = |key: u64| {
+        let text = format!("{}.{key:016x}.{}", time + key, WriteId::basis(client));
+        let id = WriteId::parse(&text, Duration::from_millis(age_millis))?;
+        Ok(id.attach(
+            client
+                .put(key, "first")
+                .attribute("b", "1")
+                .attribute("a", "2"),
+        ))
+    };
+    (0..count).map(put).collect()
+}
+
+#[test]
+fn a_write_id_names_the_same_record_in_a_batch_and_singly() {
+    Cluster::new(3).steady().seeds(0..1).run(async |net| {
+        let client = net.client().await?;
+        let day = Setting::Ttl(86_400_000);
+        client.alter_keyspace("default", &[day]).await?;
+        client.put(7, "serial").if_absent().await?;
+        net.sleep(Duration::from_secs(1)).await;
+        let puts = puts_with_ids(&client, 40, 0).await?;
+        let sent = client.attempts_sent();
+        let batched = client.write_many(puts.clone()).await;
+        assert!(Mark::take_met().any(|it| it == Mark::BatchSkipsKey));
+        assert_eq!(client.attempts_sent() - sent, 41, "one key is serial");
+        for (key, (put, batched)) in puts.iter().zip(batched).enumerate() {
+            let found = client.get(key).await?.ok_or("it is stored")?;
+            assert!(found.expires_at.is_some());
+            assert_eq!(found.version, batched?.version);
+            assert_eq!(put.clone().await?.version, found.version);
+            assert_eq!(client.get(key).await?, Some(found));
+        }
+        for key in [3, 7] {
+            client.put(key, "later").await?;
+        }
+        let late = client.write_many(puts).await;
+        assert!(late.iter().all(Result::is_ok) && late[3].clone()?.is_superseded);
+        for key in [3, 7] {
+            assert_eq!(client.get(key).text().await?.as_deref(), Some("later"));
+        }
+        Ok(())
+    });
+}
+
+#[test]
+fn an_expired_write_id_fails_alone_in_its_batch() {
+    Cluster::new(3).steady().seeds(0..1).run(async |net| {
+        let client = net.client().await?;
+        let mut puts = puts_with_ids(&client, 20, 0).await?;
+        puts[0] = puts_with_ids(&client, 1, 121_000).await?.remove(0);
+        let results = client.write_many(puts).await;
+        assert!(results[0].is_err() && results[1..].iter().all(Result::is_ok));
+        assert_eq!(client.get(0).await?, None);
+        Ok(())
+    });
+}
+
+#[test]
+fn a_write_id_that_a_batch_may_have_stored_is_never_refused() {
+    Cluster::new(3).steady().seeds(0..1).run(async |net| {
+        let client = net.client().await?;
+        let puts = puts_with_ids(&client, 20, 0).await?;
+        client
+            .write_many([1, 2].map(|key| client.delete(key + 20)))
+            .await;
+        net.inject(Fault::pause(2).lasting(Duration::from_secs(60)));
+        net.sleep(Duration::from_millis(1)).await;
+        let all = |put: Write| put.consistency(Level::All).timeout(Duration::from_secs(30));
+        for result in client.write_many(puts.into_iter().map(all)).await {
+            assert_eq!(result.err().map(|it| it.status()), Some(Status::Timeout));
+        }
         Ok(())
     });
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use dunlin_protocol::message::{BatchAction, BatchResult};
 use dunlin_protocol::{
-    Consistency, Content, Key, KeyspaceId, Level, Mutation, Outcome, Stamp, Status, Version,
+    Action, Consistency, Content, Key, KeyspaceId, Level, Mutation, Outcome, Stamp, Status, Version,
 };
 use tokio::time::Instant;
 
@@ -79,6 +79,7 @@ impl Client {
                 key: Key::new(key.clone()).ok()?,
                 action: BatchAction::GET,
                 expires_at: None,
+                write_id: None,
             })
         };
         let items = |_| keys.iter().filter_map(item).collect();
@@ -111,12 +112,15 @@ impl Client {
 
     /// Like [`write_batch`](Self::write_batch), without waiting for retries. They would use up a
     /// deadline that all writes share.
-    pub async fn start_batch(writes: Vec<Write>) -> Vec<Started> {
+    pub async fn start_batch(mut writes: Vec<Write>) -> Vec<Started> {
         let mut groups = Vec::<Vec<usize>>::new();
-        for (at, write) in writes.iter().enumerate().filter(|(_, it)| it.is_plain()) {
+        for at in 0..writes.len() {
+            if !writes[at].is_plain() || !writes[at].take_stamp() {
+                continue;
+            }
             match groups
                 .iter_mut()
-                .find(|it| writes[it[0]].draft.is_alike(&write.draft))
+                .find(|it| writes[it[0]].draft.is_alike(&writes[at].draft))
             {
                 Some(group) => group.push(at),
                 None => groups.push(vec![at]),
@@ -144,8 +148,9 @@ impl Client {
                 Some(Attempted::Failed(error)) => Batched::Done(Err(*error)),
                 // A write in doubt cannot wait for its caller: its id ages, and it needs an answer.
                 Some(Attempted::Open(Some(ref first), _)) if first.tried.is_some() => {
+                    let keyspace = first.keyspace;
                     write.draft.continue_after(attempt);
-                    return Started::Resumed(boxed(Task::spawn(inherit(write.into_future()))));
+                    return Started::Resumed(boxed(Task::spawn(inherit(write.resume(keyspace)))));
                 }
                 open => {
                     write.draft.continue_after(open);
@@ -178,10 +183,48 @@ impl Write {
         is_whole
             && BatchItem::fits(&draft.key, &self.mutation)
             && self.conditions.is_empty()
-            && self.op_id.is_zero()
+            && (self.op_id.is_zero() || draft.write_id.is_some())
             && draft.seen_version.is_none()
             && draft.mistake.is_none()
             && (1..=Key::MAX_LEN).contains(&draft.key.len())
+    }
+
+    /// Sends a write that a batch has tried in this keyspace. One with a write id begins anew, so
+    /// its refusal says nothing about the batch.
+    async fn resume(self, keyspace: KeyspaceId) -> Result<Written, Error> {
+        let key = Key::new(self.draft.key.clone())?;
+        let (op_id, has_id) = (self.op_id, self.draft.write_id.is_some());
+        self.await.map_err(|error| {
+            if !has_id || error.is_indefinite() {
+                return error;
+            }
+            let why = format!("its batch may have stored it, and a retry has failed: {error}");
+            let outcome = Outcome::because(Status::Timeout, why);
+            Error::from(Answer {
+                outcome,
+                op_id,
+                keyspace,
+                key,
+            })
+        })
+    }
+
+    /// Completes a plain write that has a write id, as sending it singly would do again. Returns
+    /// `false` if only that can tell what is wrong with the id.
+    fn take_stamp(&mut self) -> bool {
+        let Some(id) = self.draft.write_id.as_deref().copied() else {
+            return true;
+        };
+        self.mutation.drop_stale_digests();
+        let mut action = Action::Write {
+            conditions: Vec::new(),
+            mutation: std::mem::replace(&mut self.mutation, Mutation::Delete),
+        };
+        let stamp = id.prepare(&mut self.draft, &mut action);
+        if let Action::Write { mutation, .. } = action {
+            self.mutation = mutation;
+        }
+        stamp.map(|it| self.op_id = it).is_ok()
     }
 
     /// Returns a plain write as an item, in a keyspace with this default time to live.
@@ -202,6 +245,7 @@ impl Write {
             key,
             action,
             expires_at: self.draft.expires_at,
+            write_id: self.draft.write_id.as_ref().map(|_| self.op_id),
         }
     }
 }
@@ -215,6 +259,7 @@ impl Draft {
             && Arc::ptr_eq(&a.history, &b.history)
             && a.pin.as_ref().map(Arc::as_ptr) == b.pin.as_ref().map(Arc::as_ptr)
             && a.is_background == b.is_background
+            && self.write_id.is_some() == other.write_id.is_some()
             && a.keyspace() == b.keyspace()
     }
 
@@ -244,8 +289,14 @@ impl Draft {
         if count < 2 || !is_servable || !client.has_batches() {
             return unsent(self.timeout);
         }
+        let has_ids = self.write_id.is_some();
         let binding = match client.bind(self.timeout).await {
+            // A write id may have been used in a keyspace that had the name before.
+            Ok(it) if has_ids && it.names.former_holders(client.keyspace()).count() > 0 => {
+                return unsent(left());
+            }
             Ok(binding) => binding,
+            Err(_) if has_ids => return unsent(left()),
             Err(error) => {
                 return (0..count)
                     .map(|_| Attempted::Failed(error.clone().into()))
@@ -302,14 +353,23 @@ impl Draft {
         if action.is_write() && items.iter().any(|it| may_lose(&it.key)) {
             return None;
         }
+        let is_session = options.consistency == Consistency::Session;
         let (history, mut floor) = (self.client.history_for_write(), Stamp::ZERO);
         for item in items {
-            if action.is_write() {
+            if let Some(id) = item.write_id {
+                // Only a single write finds out whether it has lost to what its session has seen.
+                let key = (keyspace, &item.key);
+                if (is_session || history.is_resumed)
+                    && id.hlc() <= history.floor(key).max(history.bound(key)).hlc()
+                {
+                    return None;
+                }
+            } else if action.is_write() {
                 // Every id exceeds what the client has seen, which usually covers its session.
                 if history.highest > seen {
                     floor = floor.max(history.floor((keyspace, &item.key)));
                 }
-            } else if options.consistency == Consistency::Session {
+            } else if is_session {
                 let mut own = options;
                 history.complete((keyspace, &item.key), &mut own);
                 item.action = BatchAction::Get {
@@ -386,6 +446,21 @@ impl Draft {
             .zip(attempt.number);
         let (keyspace, is_write) = (terms.keyspace, item.action.is_write());
         let outcome = match attempt.into_outcome(is_write) {
+            Some(outcome) if outcome.status == Status::Ok => outcome,
+            // Its single operation is another copy of the write, like one that a proxy has sent.
+            _ if item.write_id.is_some() => {
+                if let Some((observer, number)) = observer {
+                    observer.ended(number, op_id, &Outcome::of(Status::Timeout));
+                }
+                let first = tried.map(|_| FirstAttempt {
+                    keyspace,
+                    topology: terms.topology.clone(),
+                    tried,
+                    timed_out,
+                    observed: None,
+                });
+                return Attempted::Open(first.map(Box::new), left);
+            }
             Some(outcome) => outcome,
             None if !is_write && left.is_zero() => {
                 let why = format!("no answer within {} ms", self.timeout.as_millis());

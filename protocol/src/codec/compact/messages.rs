@@ -102,7 +102,10 @@ structs! {
     ClientReply { now, held_micros, quorum_micros, epoch, body }
     Commit[Commits::MAX_COUNT] { keyspace, partition, key, number, deadline, ballot, stamp }
     Commits { 0 }
-    Batch { keyspace, level, consistency, op_id, timeout_millis, seen, epoch, items, is_background }
+    Batch {
+        keyspace, level, consistency, op_id, timeout_millis, seen, epoch, items, is_background;
+        write_ids
+    }
     BatchReply { seen, results }
     BatchCall { keyspace, deadline, keys }
     KeyCall[Batch::MAX_KEYS] { partition, number, key, request }

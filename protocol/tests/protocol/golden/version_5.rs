@@ -2,8 +2,8 @@
 
 use dunlin_protocol::message::RegisterCall;
 use dunlin_protocol::message::{
-    AskSurvey, BatchReply, BatchResult, ClientReply, Gather, GatherTask, PeerReply, PeerReplyBody,
-    PeerRequest, RepairRequest, ReplyBody, Unit,
+    AskSurvey, Batch, BatchAction, BatchReply, BatchResult, ClientReply, ClientRequest, Gather,
+    GatherTask, PeerReply, PeerReplyBody, PeerRequest, RepairRequest, ReplyBody, Unit,
 };
 use dunlin_protocol::register::{RegisterRequest, Want};
 use dunlin_protocol::transaction::{Item, ItemOptions, Step, to_action};
@@ -110,6 +110,19 @@ fn messages_are_what_they_were() {
         &[PeerRequest::Repair(drops)],
         PeerRequest::write,
         PeerRequest::read,
+    );
+    let delete = BatchAction::Write {
+        value: None,
+        ttl_millis: 0,
+    };
+    let items = vec![(Key::new("k").expect("short"), delete)];
+    let mut batch = Batch::new(&super::operations().remove(0), None, items);
+    batch.write_ids.push(Stamp::from_bits(5));
+    check(
+        (GOLDEN, "BatchWithIds"),
+        &[ClientRequest::Batch(batch)],
+        ClientRequest::write,
+        ClientRequest::read,
     );
     let mut batch = BatchReply::default();
     batch.results.push(BatchResult::Superseded);

@@ -79,24 +79,31 @@ pub(super) async fn call_twice(
     let may_be_weak =
         !intent.action.is_conditional() && !journal.plan.is_quorum(intent.key, intent.level);
     let acknowledged = Cell::new(None);
-    let copy = async |delay| {
+    let copy = async |delay, is_batched: bool| {
         tokio::time::sleep(delay).await;
         // A copy does most harm after others have written without knowing of the first one.
         if (acknowledged.get()).is_some_and(|id| !is_at_quorum(journal, intent.key, id)) {
             tokio::time::sleep(LATE.min(delay * 100)).await;
         }
         let write = write_for(client, key.to_bytes(), intent, OpId::ZERO).expect("it writes");
-        let refusal = Refusal::default();
-        let written = id
-            .attach(write)
-            .timeout(timeout)
-            .report_refusal(&refusal)
-            .await;
+        let (write, refusal) = (id.attach(write).timeout(timeout), Refusal::default());
+        let written = if is_batched && !intent.action.is_conditional() {
+            // A batch needs two items, so it has two more copies.
+            let both = client.write_many([write.clone(), write]).await.into_iter();
+            let best = both.max_by_key(|it| match it {
+                Ok(written) => (true, !written.is_superseded, false),
+                Err(error) => (false, is_decided(error.status()), error.is_indefinite()),
+            });
+            best.expect("each write has a result")
+        } else {
+            write.report_refusal(&refusal).await
+        };
         acknowledged.set((written.as_ref().ok().map(|it| it.op_id)).filter(|_| may_be_weak));
         let succeeded = written.is_ok().then(|| journal.stamp());
         (write_ended(refusal.error().map_or(written, Err)), succeeded)
     };
-    let copies = tokio::join!(biased; copy(Duration::ZERO), copy(delay));
+    let way = id.op_id().origin() % 4;
+    let copies = tokio::join!(biased; copy(Duration::ZERO, way == 0), copy(delay, way == 1));
     let ((first, first_at), (mut second, second_at)) = copies;
     if first_at.is_some() && second_at.is_some() && !first.outcome.is_superseded() {
         // The client has had a bare success.

@@ -59,7 +59,10 @@ impl Shared {
 /// Lets other streams run after a request. A batch is as much work as a whole turn of single
 /// requests, so the node polls its sockets before it takes the next one.
 pub(super) async fn give_way(after: Opcode) {
-    if matches!(after, Opcode::ClientBatch | Opcode::PeerBatch) {
+    if matches!(
+        after,
+        Opcode::ClientBatch | Opcode::ClientBatchWithIds | Opcode::PeerBatch
+    ) {
         tokio::task::yield_now().await;
     } else {
         tokio::task::coop::consume_budget().await;

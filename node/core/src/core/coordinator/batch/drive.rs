@@ -1,8 +1,8 @@
 //! The steps of a batch in flight: calls, replies, timeouts, and its end.
 
 use dunlin_protocol::message::{
-    Batch, BatchAction, BatchCall, BatchReply, BatchResult, KeyCall, KeyReply, KeyRequest,
-    PeerRequest, ReplyBody,
+    BatchAction, BatchCall, BatchReply, BatchResult, KeyCall, KeyReply, KeyRequest, PeerRequest,
+    ReplyBody,
 };
 use dunlin_protocol::{Mark, NodeId, Status, Version};
 use dunlin_quorum::{KeyTally, Verdict};
@@ -141,7 +141,7 @@ impl Coordinator {
             ("put", Status::Ok, 0),
             ("delete", Status::Ok, 0),
         ];
-        for (state, (key, action)) in flight.keys.into_iter().zip(&batch.items) {
+        for (at, (state, (key, action))) in flight.keys.into_iter().zip(&batch.items).enumerate() {
             let result = state.result.expect("no key is open");
             let [found, missing, put, deleted] = &mut counts;
             let counted = match (&result, action) {
@@ -152,7 +152,10 @@ impl Coordinator {
                 (
                     BatchResult::Written | BatchResult::Superseded,
                     BatchAction::Write { value, .. },
-                ) => Some(if value.is_some() { put } else { deleted }),
+                ) => {
+                    reply.seen = reply.seen.max(batch.stamp_at(at));
+                    Some(if value.is_some() { put } else { deleted })
+                }
                 _ => None,
             };
             if let Some((_, status, count)) = counted {
@@ -219,7 +222,7 @@ impl BatchFlight {
             for (rank, &replica) in spares.as_ref().unwrap_or(&plan.first).iter().enumerate() {
                 let request = match action.clone() {
                     BatchAction::Write { value, ttl_millis } => KeyRequest::Write {
-                        op_id: Batch::op_id_of(self.batch.op_id, at),
+                        op_id: self.batch.stamp_at(at),
                         value,
                         ttl_millis,
                     },
@@ -247,7 +250,12 @@ impl BatchFlight {
             }
         }
         let since = if self.is_write {
-            self.batch.op_id.wall()
+            let admitted =
+                (self.batch.write_ids.iter().zip(&self.keys)).filter(|it| it.1.plan.is_some());
+            admitted
+                .map(|it| *it.0)
+                .fold(self.batch.op_id, Ord::min)
+                .wall()
         } else {
             cx.now.wall
         };

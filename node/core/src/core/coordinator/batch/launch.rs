@@ -59,7 +59,9 @@ impl Coordinator {
         let number = cx.dispatch.allocate(Owner::Batch);
         self.commits.send_all(cx);
         self.in_flight_bytes += flight.bytes;
-        if !(flight.is_write && flight.check_own(number, &[], cx)) {
+        // A write that may have been sent before has to succeed, even if it is superseded (O2).
+        let is_first_write = flight.is_write && flight.batch.write_ids.is_empty();
+        if !(is_first_write && flight.check_own(number, &[], cx)) {
             flight.ask_first(number, cx);
         }
         self.batches.insert(number, flight);
@@ -144,6 +146,7 @@ impl Coordinator {
             let plan = plan.filter(|it| {
                 !is_single
                     && !plans[*it].first.is_empty()
+                    && batch.write_ids.get(at).is_none_or(|id| admit_id(*id, cx))
                     && self.admit_key(keyspace, key, action, cx)
             });
             let result = plan.is_none().then_some(BatchResult::Skipped);
@@ -215,6 +218,15 @@ impl Coordinator {
     }
 }
 
+/// Checks a write id, and merges it into the clock. One that is ahead has to wait for its time, and
+/// an old one would shorten the deadline of all keys.
+fn admit_id(id: Stamp, cx: &mut Context<'_>) -> bool {
+    id.wall() + cx.times.op_lifetime / 2 >= cx.now.wall
+        && due_at(id, cx).is_none()
+        && !id.is_uuid()
+        && cx.clock.observe(id, cx.now.wall).is_ok()
+}
+
 /// Returns the last request of a batch, which has its header and its highest id.
 fn decode(batch: &Batch, cx: &Context<'_>) -> Result<Request, Outcome> {
     if let Some(extension) = cx.placement.extension() {
@@ -224,6 +236,7 @@ fn decode(batch: &Batch, cx: &Context<'_>) -> Result<Request, Outcome> {
     let has_id = !batch.op_id.is_zero();
     let is_valid = takes_batches(batch.keyspace)
         && batch.items.len() <= Batch::MAX_KEYS
+        && (batch.write_ids.is_empty() || has_id && batch.write_ids.len() == batch.items.len())
         && batch
             .items
             .iter()
