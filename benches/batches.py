@@ -5,6 +5,7 @@
 """
 
 import argparse
+import json
 import os
 import random
 import re
@@ -16,6 +17,7 @@ from dataclasses import dataclass
 from functools import cached_property, partial
 from pathlib import Path
 from statistics import median
+from urllib.request import urlopen
 
 from dunlin_dev import Cluster, Processes, folder_on_disk
 from growth import bench, cpu_seconds, url
@@ -25,13 +27,17 @@ KEYS = 100_000
 BULK_KEYS_PER_SECOND = 200_000
 BATCH = 100
 CONNECTIONS = 8
-ROWS = ["http-get", "http-put", "get", "put", "restore", "import"]
+ROWS = ["http-get", "http-put", "http-ids", "get", "put", "restore", "import"]
 # Prepares batches that cover all keys of `dunlin bench` in random order, and counts failed items.
+# With a basis as its second argument, each item gets a new write id from the last second.
 WRK_SCRIPT = f"""
-local threads, requests = {{}}, {{}}
+local threads, requests, second, count = {{}}, {{}}, 0, 0
 function setup(thread) table.insert(threads, thread) end
 function init(words)
   local value = words[1] == "put" and ',"value":"' .. string.rep("v", 100) .. '"' or ""
+  if words[2] then
+    value = value .. ',"write_id":"0000000000000000.0123456789abcdef.' .. words[2] .. '"'
+  end
   local form = '{{"op":"' .. words[1] .. '","key":"bench:v:%016d"' .. value .. '}}'
   local headers = {{["Content-Type"] = "application/json"}}
   for batch = 1, {KEYS // BATCH} do
@@ -41,7 +47,12 @@ function init(words)
     requests[batch] = wrk.format("POST", "/v1/kv/default:batch", headers, body)
   end
 end
-function request() return requests[math.random(#requests)] end
+function request()
+  if os.time() > second then second, count = os.time(), 0 end
+  count = count + 1
+  local time = ('_id":"%d%06d'):format(second - 1, count)
+  return (requests[math.random(#requests)]:gsub('_id":"0000000000000000', time))
+end
 function response(status, headers, body)
   if status ~= 200 or body:find('code":', 1, true) then failed = body end
 end
@@ -74,10 +85,10 @@ class Bench:
         rate = bench(self.cluster, op, *words, *(["--stored"] if op == "get" else []))["per_second"]
         return rate * self.seconds, rate
 
-    def http(self, op: str) -> tuple[float, float]:
+    def http(self, op: str, *basis: str) -> tuple[float, float]:
         (script := self.folder / "batches.lua").write_text(WRK_SCRIPT)
         load = ["-t1", f"-c{CONNECTIONS}", f"-d{self.seconds}s", "-s", script, url(self.cluster)]
-        told = output("wrk", *load, "--", op)
+        told = output("wrk", *load, "--", op, *basis)
         if "FAILED" in told:
             sys.exit(f"items have failed:\n{told}")
         requests = int(re.findall(r"(\d+) requests in", told)[0])
@@ -120,6 +131,10 @@ class Bench:
             rest = [self.backup, "--yes"] if row == "restore" else [self.file, "--keyspace", "data"]
             name = f"{row}, and puts of 256 clients"
             return name, partial(self.bulk, row, *rest), partial(self.native, "put", 256)
+        if row == "http-ids":
+            with urlopen(f"{url(self.cluster)}/v1/hello/default") as hello:
+                with_ids = partial(self.http, "put", json.load(hello)["basis"])
+            return "The same with write ids", with_ids, partial(self.native, "put", 64)
         op = row.removeprefix("http-")
         name = f"batches of {BATCH} {op}s, and {op}s of 64 clients"
         single = partial(self.native, op, 64)

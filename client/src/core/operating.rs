@@ -62,7 +62,7 @@ impl Ended {
     /// Withdraws the refusal, because the same call has sent the write before.
     pub(crate) fn after_doubt(mut self) -> Self {
         if let Some(status) = self.refused_with.take().map(|it| it.status) {
-            self.outcome.message = format!("a retry after a rename ended with {status}");
+            self.outcome.message = format!("a retry ended with {status}");
         }
         self
     }

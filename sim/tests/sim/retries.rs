@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use dunlin_client::{Client, Error, Level, Setting, Status, Write, WriteId};
+use dunlin_client::{Client, Error, Level, Setting, Started, Status, Write, WriteId};
 use dunlin_protocol::Mark;
 use dunlin_sim::{Cluster, Fault};
 
@@ -167,6 +167,28 @@ fn a_write_id_that_a_batch_may_have_stored_is_never_refused() {
         for result in client.write_many(puts.into_iter().map(all)).await {
             assert_eq!(result.err().map(|it| it.status()), Some(Status::Timeout));
         }
+        Ok(())
+    });
+}
+
+#[test]
+fn a_batch_leaves_serial_keys_with_write_ids_untried_beside_a_silent_replica() {
+    Cluster::new(3).steady().seeds(0..1).run(async |net| {
+        let client = net.client().await?;
+        for key in 0..20 {
+            client.put(key, "serial").if_absent().await?;
+        }
+        net.sleep(Duration::from_secs(1)).await;
+        let puts = puts_with_ids(&client, 20, 0).await?;
+        let mut untried = 0;
+        for node in 1..=3 {
+            net.pause(node);
+            let started = Client::start_batch(puts.clone()).await;
+            untried += usize::from(started.iter().all(|it| matches!(it, Started::Settled(_))));
+            net.resume(node);
+            net.sleep(Duration::from_secs(5)).await;
+        }
+        assert!(untried >= 2, "unless the coordinator is the silent one");
         Ok(())
     });
 }

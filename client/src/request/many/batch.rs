@@ -195,7 +195,8 @@ impl Write {
         let key = Key::new(self.draft.key.clone())?;
         let (op_id, has_id) = (self.op_id, self.draft.write_id.is_some());
         self.await.map_err(|error| {
-            if !has_id || error.is_indefinite() {
+            // `NOT_APPLIED` rules out all copies.
+            if !has_id || error.is_indefinite() || error.status() == Status::NotApplied {
                 return error;
             }
             let why = format!("its batch may have stored it, and a retry has failed: {error}");

@@ -59,9 +59,7 @@ impl Coordinator {
         let number = cx.dispatch.allocate(Owner::Batch);
         self.commits.send_all(cx);
         self.in_flight_bytes += flight.bytes;
-        // A write that may have been sent before has to succeed, even if it is superseded (O2).
-        let is_first_write = flight.is_write && flight.batch.write_ids.is_empty();
-        if !(is_first_write && flight.check_own(number, &[], cx)) {
+        if !(flight.is_write && flight.check_own(number, &[], cx)) {
             flight.ask_first(number, cx);
         }
         self.batches.insert(number, flight);
@@ -306,7 +304,7 @@ impl BatchFlight {
         let (mut skipped, mut cold, mut is_checked) =
             (Vec::new(), Vec::new(), vec![false; self.keys.len()]);
         let mut check = |at, register: &Register<Place>| {
-            let op_id = Batch::op_id_of(self.batch.op_id, at);
+            let op_id = self.batch.stamp_at(at);
             if register.is_serial() || superseding(register, op_id, cx.now.wall).is_some() {
                 skipped.push(at);
             }
