@@ -114,6 +114,35 @@ fn lazy_collection_moves_less_and_gives_its_space_back() {
 }
 
 #[test]
+fn waiting_garbage_is_collected_once_other_programs_take_the_space() {
+    let options = Options {
+        memtable_bytes: 16 << 10,
+        segment_bytes: 64 << 10,
+        lazy_collection: true,
+        garbage_percent: 20,
+        ..SMALL
+    };
+    let disk = MemoryDisk::new();
+    let engine = open(&disk, options);
+    for (key, n) in (0..400_u64).chain((0..400).step_by(3)).zip(1..) {
+        put(&engine, 1, &key.to_be_bytes(), n, 2_000);
+        maintain(&engine);
+    }
+    while engine.pause().expect("pauses") {
+        maintain(&engine);
+    }
+    maintain(&engine);
+    let before = disk.used();
+    disk.set_capacity(Some(before + 3 * options.segment_bytes));
+    maintain(&engine);
+    assert!(
+        disk.used() < before - 150_000,
+        "{} of {before}",
+        disk.used()
+    );
+}
+
+#[test]
 fn deletes_win_back_a_full_disk_also_with_a_suspect_partition() {
     let options = Options {
         memtable_bytes: 16 << 10,

@@ -5,6 +5,7 @@ use std::time::Duration;
 use crate::engine::Engine;
 use crate::error::WriteError;
 use crate::place::Position;
+use crate::sync::atomic::Ordering;
 
 impl Engine {
     /// The position up to which the log is durable, in the sense that
@@ -16,6 +17,11 @@ impl Engine {
     /// The position after the last frame that was appended.
     pub fn end(&self) -> Position {
         self.log.end()
+    }
+
+    /// The bytes that were written to the log since the opening. Cheap.
+    pub fn logged_bytes(&self) -> u64 {
+        self.counters.batch_bytes.load(Ordering::Relaxed)
     }
 
     /// Sets what wakes the writer thread.

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use dunlin_protocol::Mark;
 use dunlin_storage::{Engine, WriteError};
+use tokio::time::Instant;
 
 use super::orders::Shared;
 use crate::shell::thread::lower_priority;
@@ -12,8 +13,10 @@ use crate::shell::thread::lower_priority;
 /// Bytes that one step of the maintenance moves, roughly.
 const MAINTENANCE_SLICE: u64 = 256 << 10;
 
-/// How long garbage keeps its budget after the last write.
+/// Garbage keeps its budget in a pause if the log has grown by `LOAD_BYTES` within `LONGEST_PAUSE`.
+/// A trickle of writes would add little to it.
 const LONGEST_PAUSE: Duration = Duration::from_secs(180);
+const LOAD_BYTES: u64 = 64 << 20;
 
 /// Runs the compaction thread. It never locks `shared`, because the node's thread would then wait
 /// for one with a lower priority.
@@ -36,6 +39,10 @@ pub(super) fn run_compaction(engine: &Engine, shared: &Shared) {
 pub(super) struct Maintenance {
     /// Whether the last step failed, which is logged once.
     has_failed: bool,
+    /// The bytes that had been logged at a recent time.
+    mark: Option<(u64, Instant)>,
+    /// When the log last grew by `LOAD_BYTES` from there.
+    loaded_at: Option<Instant>,
 }
 
 impl Maintenance {
@@ -54,9 +61,25 @@ impl Maintenance {
         }
     }
 
+    /// Notes how fast the log grows. Call it every few seconds.
+    pub(super) fn note_load(&mut self, engine: &Engine) {
+        let (written, now) = (engine.logged_bytes(), Instant::now());
+        let (from, since) = *self.mark.get_or_insert((written, now));
+        let is_loaded = written - from >= LOAD_BYTES;
+        if is_loaded {
+            self.loaded_at = Some(now);
+        }
+        if is_loaded || now - since >= LONGEST_PAUSE {
+            self.mark = Some((written, now));
+        }
+    }
+
     /// Gives back what the log does not need while nothing is written.
-    pub(super) fn rest(&mut self, engine: &Engine, idle_for: Duration) {
-        self.tell(if idle_for < LONGEST_PAUSE {
+    pub(super) fn rest(&mut self, engine: &Engine) {
+        let is_pause = self
+            .loaded_at
+            .is_some_and(|it| it.elapsed() < LONGEST_PAUSE);
+        self.tell(if is_pause {
             engine.pause()
         } else {
             engine.rest()

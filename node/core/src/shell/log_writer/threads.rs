@@ -63,7 +63,6 @@ const MEASURE_EVERY: Duration = Duration::from_secs(10);
 pub(super) fn run_maintenance(engine: &Engine, folder: &Path, shared: &Shared) {
     let mut maintenance = Maintenance::default();
     let (mut end, mut measure_at) = (None, Instant::now());
-    let mut written_at = Instant::now();
     let lock = folder.join(FileDisk::LOCK);
     let mut is_there = lock.exists();
     loop {
@@ -92,11 +91,10 @@ pub(super) fn run_maintenance(engine: &Engine, folder: &Path, shared: &Shared) {
         }
         let is_idle =
             Instant::now() >= rest_at && end == Some(engine.end()) && !engine.wants_compaction();
-        if end.replace(engine.end()) != end {
-            written_at = Instant::now();
-        }
+        end = Some(engine.end());
+        maintenance.note_load(engine);
         if is_idle {
-            maintenance.rest(engine, written_at.elapsed());
+            maintenance.rest(engine);
         }
         while maintenance.step(engine) && !shared.lock().stop {}
     }

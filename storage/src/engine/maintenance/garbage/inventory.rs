@@ -15,6 +15,9 @@ pub(crate) struct Inventory {
     pub(crate) at: Option<Changes>,
     /// Garbage exceeds half of its limit, so collecting it takes turns with compactions.
     pub(crate) is_behind: bool,
+    /// The live bytes, and how much of their budget the garbage needs that is left waiting.
+    pub(crate) live: u64,
+    pub(crate) waiting: u64,
     /// There is nothing to collect, and nothing that a flush would remove.
     pub(crate) is_tidy: bool,
     /// Segments that could not be collected or removed, because they were held.

@@ -34,9 +34,8 @@ impl Engine {
             .collect();
         collection.inventory = Inventory {
             at,
-            is_behind: self.measure_garbage(collection),
-            is_tidy: false,
             held,
+            ..self.measure_garbage(collection)
         };
     }
 
@@ -51,6 +50,8 @@ impl Engine {
         now.flushes != at.flushes
             || now.bytes - at.bytes >= enough
             || self.backlog.is_lazy.load(Ordering::Relaxed) && self.is_disk_full()
+            // Other programs may have taken the space.
+            || is_idle && inventory.waiting > 0 && inventory.waiting > self.garbage_budget(inventory.live)
             || inventory.held.iter().any(|held| !held.is_held())
     }
 
@@ -61,9 +62,8 @@ impl Engine {
         }
     }
 
-    /// Measures the garbage. If it exceeds a limit, writes are refused. Returns whether it exceeds
-    /// half of that limit.
-    fn measure_garbage(&self, collection: &GarbageCollection) -> bool {
+    /// Measures the garbage. If it exceeds a limit, writes are refused.
+    fn measure_garbage(&self, collection: &GarbageCollection) -> Inventory {
         let manifest = self.lock_manifest();
         let (mut dead, mut all_dead, mut live) = (0, 0, 0);
         for (id, listing) in &manifest.segments {
@@ -82,11 +82,19 @@ impl Engine {
             }
         }
         drop(manifest);
-        let is_lazy = dead > 0 && all_dead < self.garbage_budget(live);
+        let budget = self.garbage_budget(live);
+        let is_lazy = dead > 0 && all_dead < budget;
         self.backlog.is_lazy.store(is_lazy, Ordering::Relaxed);
         let limit = 2 * live + GARBAGE_SEGMENTS * self.options.segment_bytes;
         self.backpressure.set_too_much_garbage(dead > limit);
-        dead > limit / 2
+        let emptied: u64 = self.emptied_segments().iter().map(|it| it.written()).sum();
+        let waiting = if is_lazy { all_dead } else { 0 }.max((2 * emptied).min(budget));
+        Inventory {
+            is_behind: dead > limit / 2,
+            live,
+            waiting,
+            ..Inventory::default()
+        }
     }
 
     /// Returns how much garbage may wait beside this much live data. It stays below half of the
