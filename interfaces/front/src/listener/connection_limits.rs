@@ -8,9 +8,11 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv6Addr};
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 
 use dunlin_client::Status;
 use tokio::sync::Notify;
+use tokio::time::Instant;
 
 use crate::budget::Budget;
 use crate::metrics::Metrics;
@@ -22,18 +24,31 @@ use crate::settings::Settings;
 const TENANT_PERCENT: usize = 75;
 /// A tenant leaves one in so many of the connections that others do not use.
 const HEADROOM: usize = 16;
+/// A connection that has been idle for less than this is probably about to send a request.
+const RECENT: Duration = Duration::from_secs(1);
+/// At most this many of those are evicted in that time. Their clients reconnect and evict others,
+/// so without a limit, hardly any request would succeed under overload.
+const RECENT_EVICTIONS: u32 = 64;
 
 /// The connections. If there are too many, an idle one makes way for a new one.
 /// Those that have a watch do not count: the budget limits watches.
 #[derive(Clone, Debug)]
 pub(crate) struct ConnectionLimits {
-    taken: Arc<Mutex<Vec<Connection>>>,
+    taken: Arc<Mutex<Taken>>,
     budget: Budget,
     total: usize,
     per_address: usize,
     /// How much of the memory one address may have without credentials.
     percent: usize,
     metrics: Metrics,
+}
+
+#[derive(Debug, Default)]
+struct Taken {
+    connections: Vec<Connection>,
+    /// How many recently used connections were evicted, and when that count starts again.
+    evicted: u32,
+    resets_at: Option<Instant>,
 }
 
 #[derive(Debug)]
@@ -74,16 +89,16 @@ impl ConnectionLimits {
         }
     }
 
-    fn taken(&self) -> MutexGuard<'_, Vec<Connection>> {
+    fn taken(&self) -> MutexGuard<'_, Taken> {
         self.taken.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Returns a slot, or `None` if there are too many connections and none is idle.
+    /// Returns a slot, or `None` if there are too many connections and none can be evicted.
     pub(crate) fn take(&self, remote: IpAddr) -> Option<Slot> {
         let address = network_of(remote);
         let (budget, mut taken) = (self.budget.share(address, self.percent), self.taken());
-        if !free_slot(&mut taken, self.per_address, |it| it.is_of(&budget))
-            || !free_slot(&mut taken, self.total, |_| true)
+        if !taken.free_slot(self.per_address, |it| it.is_of(&budget))
+            || !taken.free_slot(self.total, |_| true)
         {
             self.metrics.refused.inc();
             return None;
@@ -91,7 +106,7 @@ impl ConnectionLimits {
         self.metrics.connections.inc();
         let (pulse, lost) = (Pulse::new(), Arc::new(Notify::new()));
         let owner = Arc::new(AtomicU64::new(budget.owner()));
-        taken.push(Connection {
+        taken.connections.push(Connection {
             address,
             owner: owner.clone(),
             pulse: pulse.clone(),
@@ -120,13 +135,12 @@ impl Slot {
             let is_kept = |it: &&Connection| {
                 !it.is_of(&budget) && it.pulse.idle_since().is_none() && !it.pulse.has_endless()
             };
-            let left = limits
-                .total
-                .saturating_sub(taken.iter().filter(is_kept).count());
+            let kept = taken.connections.iter().filter(is_kept).count();
+            let left = limits.total.saturating_sub(kept);
             let most = (left - left / HEADROOM).max(1);
             let is_beside = |it: &Connection| it.address == self.address && it.is_of(&budget);
-            if !free_slot(&mut taken, limits.per_address, is_beside)
-                || !free_slot(&mut taken, most, |it| it.is_of(&budget))
+            if !taken.free_slot(limits.per_address, is_beside)
+                || !taken.free_slot(most, |it| it.is_of(&budget))
             {
                 limits.metrics.refused.inc();
                 let message = "this token or certificate has too many busy connections";
@@ -144,28 +158,39 @@ impl Connection {
     }
 }
 
-/// If `limit` connections count, closes the one that has been idle longest, of the owner who has
-/// most. Returns `false` if none is idle.
-fn free_slot(
-    taken: &mut Vec<Connection>,
-    limit: usize,
-    counts: impl Fn(&Connection) -> bool,
-) -> bool {
-    let counted = taken.iter().enumerate();
-    let counted = counted.filter(|(_, it)| counts(it) && !it.pulse.has_endless());
-    if taken.len() < limit || counted.clone().count() < limit {
-        return true;
+impl Taken {
+    /// If `limit` connections count, closes the one that has been idle longest, of the owner who
+    /// has most. Returns `false` if none can be evicted.
+    fn free_slot(&mut self, limit: usize, counts: impl Fn(&Connection) -> bool) -> bool {
+        if self.connections.len() < limit {
+            return true;
+        }
+        let all = self.connections.iter().enumerate();
+        let counted = Vec::from_iter(all.filter(|(_, it)| counts(it) && !it.pulse.has_endless()));
+        if counted.len() < limit {
+            return true;
+        }
+        let now = Instant::now();
+        if self.resets_at.is_none_or(|it| it <= now) {
+            (self.evicted, self.resets_at) = (0, Some(now + RECENT));
+        }
+        let mut owned = BTreeMap::<u64, usize>::new();
+        for (_, it) in &counted {
+            *owned.entry(it.owner.load(Relaxed)).or_default() += 1;
+        }
+        let is_recent = |since: Instant| now < since + RECENT;
+        let may_evict = |since: &Instant| self.evicted < RECENT_EVICTIONS || !is_recent(*since);
+        let idle = counted.iter().filter_map(|&(at, it)| {
+            let since = it.pulse.idle_since().filter(may_evict)?;
+            Some((Reverse(owned.get(&it.owner.load(Relaxed))), since, at))
+        });
+        let Some((_, since, at)) = idle.min() else {
+            return false;
+        };
+        self.evicted += u32::from(is_recent(since));
+        self.connections.remove(at).lost.notify_one();
+        true
     }
-    let mut owned = BTreeMap::<u64, usize>::new();
-    for (_, it) in counted.clone() {
-        *owned.entry(it.owner.load(Relaxed)).or_default() += 1;
-    }
-    let rank = |it: &Connection| Reverse(owned.get(&it.owner.load(Relaxed)));
-    let idle = counted.filter_map(|(at, it)| Some((rank(it), it.pulse.idle_since()?, at)));
-    let closed = idle
-        .min()
-        .map(|(_, _, at)| taken.remove(at).lost.notify_one());
-    closed.is_some()
 }
 
 /// Returns the address, or the /64 network of an IPv6 address, because one machine has all of it.
@@ -179,7 +204,7 @@ fn network_of(address: IpAddr) -> IpAddr {
 impl Drop for Slot {
     fn drop(&mut self) {
         self.limits.metrics.connections.dec();
-        (self.limits.taken()).retain(|it| !Arc::ptr_eq(&it.lost, &self.lost));
+        (self.limits.taken().connections).retain(|it| !Arc::ptr_eq(&it.lost, &self.lost));
     }
 }
 
@@ -214,7 +239,7 @@ pub(super) mod tests {
         drop((first, other));
         assert!(take("::ffff:192.0.2.2").is_some());
         drop(second);
-        assert!(limits.taken.lock().expect("no panic").is_empty());
+        assert!(limits.taken().connections.is_empty());
     }
 
     #[tokio::test(start_paused = true)]
@@ -265,12 +290,27 @@ pub(super) mod tests {
         };
         let quiet = enter("quiet");
         let _noisy = Vec::from_iter((0..20).map(|_| enter("noisy")));
-        assert!(
-            limits
-                .taken()
-                .iter()
-                .any(|it| Arc::ptr_eq(&it.lost, &quiet.lost))
-        );
+        assert!(is_kept(&quiet));
+    }
+
+    fn is_kept(slot: &Slot) -> bool {
+        let all = &slot.limits.taken().connections;
+        all.iter().any(|it| Arc::ptr_eq(&it.lost, &slot.lost))
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_storm_of_connections_evicts_few_that_are_in_use() {
+        let limits = limits(&Settings::new(([127, 0, 0, 1], 0).into()));
+        let storm = |count| (0..count).filter_map(|_| limits.take([192, 0, 2, 1].into()));
+        let pool = Vec::from_iter(storm(512));
+        let admitted = Vec::from_iter(storm(2_000));
+        assert_eq!(admitted.len(), 64);
+        assert_eq!(pool.iter().filter(|it| is_kept(it)).count(), 512 - 64);
+        assert!(limits.take([192, 0, 2, 2].into()).is_some());
+
+        // Connections that are really idle all make way, and the count starts again.
+        tokio::time::advance(RECENT).await;
+        assert_eq!(Vec::from_iter(storm(2_000)).len(), 512 + 64);
     }
 
     #[tokio::test]
@@ -291,7 +331,6 @@ pub(super) mod tests {
         let _other = take(2).expect("this address has none yet");
         let _another = take(3).expect("the third one is idle longest");
         third.lost.notified().await;
-        let all = limits.taken.lock().expect("no panic");
-        assert_eq!(all.len(), 3);
+        assert_eq!(limits.taken().connections.len(), 3);
     }
 }

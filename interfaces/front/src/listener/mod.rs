@@ -31,6 +31,9 @@ pub use protocol::Protocol;
 
 /// Backoff after a failed `accept`, which usually means that the process has no descriptors left.
 const BACKOFF: Duration = Duration::from_millis(50);
+/// Accepting pauses after this many refusals, which would otherwise take most of the thread's time.
+const REFUSALS_PER_PAUSE: u64 = 8;
+const PAUSE: Duration = Duration::from_millis(1);
 /// Minimum number of connections that may wait to be accepted.
 const LEAST_BACKLOG: usize = 1_024;
 
@@ -250,6 +253,7 @@ impl Acceptor {
             ..
         } = self.front.clone();
         let limits = ConnectionLimits::new(&settings, budget, metrics);
+        let mut refusals = 0;
         loop {
             let (mut stream, peer) = match listener.accept().await {
                 Ok(accepted) => accepted,
@@ -261,16 +265,21 @@ impl Acceptor {
             };
             // Ended connections would pile up otherwise.
             while connections.try_join_next().is_some() {}
-            match limits.take(peer.ip()) {
-                Some(slot) => drop(connections.spawn(boxed(self.clone().attend(stream, slot)))),
-                // The buffer of a new socket can take the answer.
-                None if self.tls.is_none() => {
-                    if let Err(error) = stream.write_all(self.protocol.full).await {
-                        tracing::debug!(%error, "a client did not wait for its refusal");
-                    }
-                }
-                // A handshake would take more than the client may have.
-                None => {}
+            if let Some(slot) = limits.take(peer.ip()) {
+                connections.spawn(boxed(self.clone().attend(stream, slot)));
+                continue;
+            }
+            // The buffer of a new socket can take the answer. A TLS handshake would take more than
+            // the client may have.
+            if self.tls.is_none()
+                && let Err(error) = stream.write_all(self.protocol.full).await
+            {
+                tracing::debug!(%error, "a client did not wait for its refusal");
+            }
+            drop(stream);
+            refusals += 1;
+            if refusals % REFUSALS_PER_PAUSE == 0 {
+                tokio::time::sleep(PAUSE).await;
             }
         }
     }
