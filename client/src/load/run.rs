@@ -26,6 +26,9 @@ const SECOND: Duration = Duration::from_secs(1);
 /// Backoff of a client after a failure. Without it, a store that refuses at once would be asked in
 /// a tight loop.
 const BACKOFF: Duration = Duration::from_millis(5);
+/// An open loop wakes at most once in this time. A wake-up and a packet for each request would take
+/// more CPU time than the requests themselves.
+const TICK: Duration = Duration::from_micros(250);
 /// Number of keys that are stored at the same time before the measurement, unless the plan has
 /// more clients.
 const LOADERS: u64 = 64;
@@ -432,9 +435,14 @@ impl Open {
 
     /// Adds permits when requests are due, and ends all waiting at the end.
     async fn release(&self, pace: &mut Pace, end: Instant) {
-        let mut released = 0;
+        let (mut released, mut earliest) = (0, Instant::now());
         while released < self.schedule.total() {
-            pace.wait_until(self.schedule.at(released)).await;
+            let next = self.schedule.at(released).max(earliest);
+            pace.wait_until(next).await;
+            // The last requests must not slip past the end.
+            if next + 2 * TICK < end {
+                earliest = next + TICK;
+            }
             let due = self.schedule.due(Instant::now());
             self.due
                 .add_permits(usize::try_from(due.saturating_sub(released)).unwrap_or(0));

@@ -36,7 +36,8 @@ use target::Target;
 ///
 /// By default the load is closed-loop: each client waits for a response before it sends the next
 /// request. With --rate it is open-loop: requests are scheduled at even intervals, and latency is
-/// measured from the scheduled time to avoid coordinated omission.
+/// measured from the scheduled time to avoid coordinated omission. Above 4,000 per second, requests
+/// are sent every 0.25 ms.
 ///
 /// Each run generates different keys, so it does not benefit from caches warmed by the previous
 /// run. Use --seed to repeat a run. For a large data set, store it once with `load`, then use
