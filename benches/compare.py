@@ -212,7 +212,7 @@ def executable(text: str) -> Path:
 def arguments() -> argparse.Namespace:
     parser = argparse.ArgumentParser(description=__doc__)
     add, switch = parser.add_argument, partial(parser.add_argument, action="store_true")
-    add("program", type=executable, help="the binary dunlin, built with --release")
+    add("program", type=executable, help="the binary dunlin, from packaging/pgo/build or --release")
     extras = ", ".join(it for it in PARTS if it not in DEFAULTS)
     only = f"measure these, even if stored. Default parts: {', '.join(DEFAULTS)}. Others: {extras}"
     action = parser.add_mutually_exclusive_group()

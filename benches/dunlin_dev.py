@@ -43,7 +43,8 @@ class Cluster:
             options = ["--partition-bits", "12", *options]
         dev = self.start("dev", "--json", "--port", "auto", "--data", self.data, *options)
         told = dev.stdout.readline()
-        if json.loads(told or "{}").get("code") != "OK":
+        self.told = json.loads(told or "{}")
+        if self.told.get("code") != "OK":
             sys.exit(f"the cluster does not start: {told}")
 
     def start(self, *words):
