@@ -25,10 +25,12 @@ const TENANT_PERCENT: usize = 75;
 /// A tenant leaves one in so many of the connections that others do not use.
 const HEADROOM: usize = 16;
 /// A connection that has been idle for less than this is probably about to send a request.
-const RECENT: Duration = Duration::from_secs(1);
-/// At most this many of those are evicted in that time. Their clients reconnect and evict others,
-/// so without a limit, hardly any request would succeed under overload.
+const RECENT: Duration = Duration::from_millis(50);
+/// At most this many of those are evicted per second. Their clients reconnect and evict others, so
+/// without a limit, hardly any request would succeed under overload.
 const RECENT_EVICTIONS: u32 = 64;
+/// That does not keep out an owner with this many times fewer connections, such as a health check.
+const FAR_FEWER: usize = 16;
 
 /// The connections. If there are too many, an idle one makes way for a new one.
 /// Those that have a watch do not count: the budget limits watches.
@@ -97,8 +99,8 @@ impl ConnectionLimits {
     pub(crate) fn take(&self, remote: IpAddr) -> Option<Slot> {
         let address = network_of(remote);
         let (budget, mut taken) = (self.budget.share(address, self.percent), self.taken());
-        if !taken.free_slot(self.per_address, |it| it.is_of(&budget))
-            || !taken.free_slot(self.total, |_| true)
+        if !taken.free_slot(&budget, self.per_address, |it| it.is_of(&budget))
+            || !taken.free_slot(&budget, self.total, |_| true)
         {
             self.metrics.refused.inc();
             return None;
@@ -139,8 +141,8 @@ impl Slot {
             let left = limits.total.saturating_sub(kept);
             let most = (left - left / HEADROOM).max(1);
             let is_beside = |it: &Connection| it.address == self.address && it.is_of(&budget);
-            if !taken.free_slot(limits.per_address, is_beside)
-                || !taken.free_slot(most, |it| it.is_of(&budget))
+            if !taken.free_slot(&budget, limits.per_address, is_beside)
+                || !taken.free_slot(&budget, most, |it| it.is_of(&budget))
             {
                 limits.metrics.refused.inc();
                 let message = "this token or certificate has too many busy connections";
@@ -160,8 +162,13 @@ impl Connection {
 
 impl Taken {
     /// If `limit` connections count, closes the one that has been idle longest, of the owner who
-    /// has most. Returns `false` if none can be evicted.
-    fn free_slot(&mut self, limit: usize, counts: impl Fn(&Connection) -> bool) -> bool {
+    /// has most. Returns `false` if none can be evicted for the owner of `budget`.
+    fn free_slot(
+        &mut self,
+        budget: &Budget,
+        limit: usize,
+        counts: impl Fn(&Connection) -> bool,
+    ) -> bool {
         if self.connections.len() < limit {
             return true;
         }
@@ -170,26 +177,35 @@ impl Taken {
         if counted.len() < limit {
             return true;
         }
-        let now = Instant::now();
-        if self.resets_at.is_none_or(|it| it <= now) {
-            (self.evicted, self.resets_at) = (0, Some(now + RECENT));
-        }
         let mut owned = BTreeMap::<u64, usize>::new();
         for (_, it) in &counted {
             *owned.entry(it.owner.load(Relaxed)).or_default() += 1;
         }
-        let is_recent = |since: Instant| now < since + RECENT;
-        let may_evict = |since: &Instant| self.evicted < RECENT_EVICTIONS || !is_recent(*since);
+        let count_of = |owner| owned.get(&owner).copied().unwrap_or(0);
         let idle = counted.iter().filter_map(|&(at, it)| {
-            let since = it.pulse.idle_since().filter(may_evict)?;
-            Some((Reverse(owned.get(&it.owner.load(Relaxed))), since, at))
+            let since = it.pulse.idle_since()?;
+            Some((Reverse(count_of(it.owner.load(Relaxed))), since, at))
         });
-        let Some((_, since, at)) = idle.min() else {
+        let Some((Reverse(theirs), since, at)) = idle.min() else {
             return false;
         };
-        self.evicted += u32::from(is_recent(since));
+        let has_far_fewer = count_of(budget.owner()) * FAR_FEWER < theirs;
+        if since.elapsed() < RECENT && !has_far_fewer && !self.try_count_eviction() {
+            return false;
+        }
         self.connections.remove(at).lost.notify_one();
         true
+    }
+
+    /// Counts the eviction of a recently used connection, unless this second has had enough.
+    fn try_count_eviction(&mut self) -> bool {
+        let now = Instant::now();
+        if self.resets_at.is_none_or(|it| it <= now) {
+            (self.evicted, self.resets_at) = (0, Some(now + Duration::from_secs(1)));
+        }
+        let is_allowed = self.evicted < RECENT_EVICTIONS;
+        self.evicted += u32::from(is_allowed);
+        is_allowed
     }
 }
 
@@ -306,11 +322,24 @@ pub(super) mod tests {
         let admitted = Vec::from_iter(storm(2_000));
         assert_eq!(admitted.len(), 64);
         assert_eq!(pool.iter().filter(|it| is_kept(it)).count(), 512 - 64);
-        assert!(limits.take([192, 0, 2, 2].into()).is_some());
 
-        // Connections that are really idle all make way, and the count starts again.
+        // Connections that are really idle all make way.
         tokio::time::advance(RECENT).await;
+        assert_eq!(Vec::from_iter(storm(2_000)).len(), 512);
+        tokio::time::advance(Duration::from_secs(1)).await;
         assert_eq!(Vec::from_iter(storm(2_000)).len(), 512 + 64);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_storm_neither_evicts_a_quiet_client_nor_keeps_out_a_new_one() {
+        let limits = limits(&Settings::new(([127, 0, 0, 1], 0).into()));
+        let take = |last| limits.take([192, 0, 2, last].into());
+        let quiet = Vec::from_iter((0..30).filter_map(|_| take(1)));
+        tokio::time::advance(Duration::from_secs(5)).await;
+        let noisy = Vec::from_iter([2, 3, 4].repeat(1_000).into_iter().filter_map(take));
+        assert_eq!(noisy.len(), 1_024 - 30 + 64);
+        let probe = take(5).expect("it has no connection yet");
+        assert!(quiet.iter().all(is_kept) && is_kept(&probe));
     }
 
     #[tokio::test]

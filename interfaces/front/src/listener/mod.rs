@@ -34,8 +34,9 @@ const BACKOFF: Duration = Duration::from_millis(50);
 /// Accepting pauses after this many refusals, which would otherwise take most of the thread's time.
 const REFUSALS_PER_PAUSE: u64 = 8;
 const PAUSE: Duration = Duration::from_millis(1);
-/// Minimum number of connections that may wait to be accepted.
-const LEAST_BACKLOG: usize = 1_024;
+/// Minimum number of connections that may wait to be accepted, also behind those that will be
+/// refused.
+const LEAST_BACKLOG: usize = 4_096;
 
 /// Speaks a protocol on a connection, until it ends.
 pub type Handler = Arc<dyn Fn(Connection) -> Boxed<'static, ()> + Send + Sync>;
