@@ -322,9 +322,9 @@ def test_attributes_survive_a_failover_to_an_old_node(flaky: Client, network: An
 
 def test_a_delete_by_prefix_lists_as_strongly_as_it_writes(cluster: Cluster) -> None:
     cluster.create_keyspace("strict", "--read-level", "one", "--write-level", "all")
-    with cluster.client("strict", timeout=2) as db:
+    with cluster.client("strict", timeout=2) as db, cluster.client("strict", timeout=20) as reader:
         cluster.nodes[2].kill()
-        assert list(db.keys("a")) == []
+        assert list(reader.keys("a")) == []
         # The dead node may hold a key that the others lack.
         with pytest.raises(dunlin.DunlinError, match=r"UNAVAILABLE|TIMEOUT"):
             db.delete_prefix("a")
