@@ -355,8 +355,12 @@ impl User {
                 journal.act(Part::Resends);
             }
             self.workload.learn(&intent, &outcome);
-            let is_refused =
-                status == Status::InvalidLevel && !(was_allowed && self.is_allowed(&intent));
+            // With the user's id, the library cannot know that earlier calls were refused too.
+            let is_invalid = status == Status::InvalidLevel
+                || (has_own_id || resend.is_some())
+                    && status == Status::Timeout
+                    && outcome.message.contains("ended with INVALID_LEVEL");
+            let is_refused = is_invalid && !(was_allowed && self.is_allowed(&intent));
             // A key may have forgotten an id that is behind, and nodes refuse one far ahead.
             let is_mistimed = self.is_mistimed(own_id, &outcome)
                 || error > 0 && resend.is_some() && status == Status::ClockSkew
