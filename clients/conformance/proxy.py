@@ -56,6 +56,8 @@ class Proxy:
         self.requests: list[Request] = []
         self.intercept: Callable[[Request], bytes | None] = lambda _: None
         """Sees each request first. Any bytes that it returns are sent in place of a response."""
+        self.connections = 0
+        self._forgotten = 0
         self._sockets = [socket.create_server(("127.0.0.1", 0)) for _ in nodes]
         self.urls = [f"http://127.0.0.1:{it.getsockname()[1]}" for it in self._sockets]
         for node, listener in zip(nodes, self._sockets, strict=True):
@@ -70,6 +72,10 @@ class Proxy:
         """Number of writes and empty batches without a reply from the node."""
         return sum(it.status is None and it.method not in _READS for it in self.requests)
 
+    def forget_connections(self) -> None:
+        """Drops all later requests on the open connections, like a balancer that lost its table."""
+        self._forgotten = self.connections
+
     def close(self) -> None:
         _shut_down(*self._sockets)
 
@@ -79,15 +85,18 @@ class Proxy:
                 client, _ = listener.accept()
                 client.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
                 self._sockets.append(client)
-                _spawn(self._forward, node, client)
+                self.connections += 1
+                _spawn(self._forward, node, client, self.connections)
 
-    def _forward(self, node: Node, client: socket.socket) -> None:
+    def _forward(self, node: Node, client: socket.socket, number: int) -> None:
         sent: list[Request] = []
         with suppress(OSError), client, client.makefile("rb") as source, _connect(node) as upstream:
             relay = _spawn(_relay, upstream, client, sent)
             try:
                 while True:
                     self.requests.append(request := _read(node, source, client))
+                    if number <= self._forgotten:
+                        continue
                     if (response := self.intercept(request)) is not None:
                         return client.sendall(response)
                     sent.append(request)

@@ -150,8 +150,12 @@ class Interpreter:
     async def _connect(self, command: Fields) -> None:
         if self._client:
             await self._client.aclose()
-        options = _pick(command, "urls", "keyspace", "timeout", "token", "ca")
+        options = _pick(command, "urls", "keyspace", "timeout", "token", "ca", "max_calls")
         cert = (command["cert"], command["cert_key"]) if "cert" in command else None
+        self._attempts: list[dunlin.Attempt] = []
+        if "traceparent" in command:
+            options |= {"traceparent": lambda: command["traceparent"]}
+            options |= {"on_attempt": self._attempts.append}
         self._client = AsyncClient(**options, cert=cert)
 
     async def _run(self, command: Fields) -> object:
@@ -185,6 +189,11 @@ class Interpreter:
                 return await db.put_file(source=command["path"], **arguments)
             case "download":
                 return await _download(db, command["key"])
+            case "attempts":
+                return [
+                    [it.method, it.path, it.retries, it.status or 0, it.error is not None]
+                    for it in self._attempts
+                ]
             case "superseded":
                 keys, self._superseded = self._superseded, []
                 return bool(keys)

@@ -28,6 +28,7 @@ const (
 // The results are complete even with an error. That is the first item's error that is in doubt, or
 // else the first one other than a get's [ErrNotFound].
 func (c *Client) Batch(ctx context.Context, ops ...Op) ([]Result, error) {
+	c = c.pinned()
 	results := make([]Result, len(ops))
 	var stopped, first error
 	for start, end := 0, 0; start < len(ops); start = end {

@@ -1,6 +1,7 @@
 package dunlin
 
 import (
+	"cmp"
 	"context"
 	"math/rand/v2"
 	"net/http"
@@ -22,6 +23,8 @@ type call struct {
 	reserve     time.Duration // the time that a retry needs, unless the call is in doubt
 	node        int
 	passes      int
+	failures    int
+	isExempt    bool // from MaxCalls
 	id          writeID
 	retries     retries
 }
@@ -32,7 +35,7 @@ func (c *Client) begin(ctx context.Context) *call {
 		timeout = min(timeout, time.Until(deadline))
 	}
 	return &call{
-		client:      c,
+		client:      c.pinned(),
 		ctx:         ctx,
 		deadline:    time.Now().Add(timeout),
 		attemptTime: min(timeout/5, maxFirstAttempt),
@@ -49,10 +52,17 @@ func (k *call) run(attempt func(*call) *failure) error {
 		return ErrInvalidArgument.with("the name of a %s must not be empty", k.client.kind)
 	}
 	if s := k.client.session; s != nil {
-		if !s.enter(k.ctx, k.deadline) {
+		if !acquire(k.ctx, s.busy, k.deadline) {
 			return k.giveUp()
 		}
-		defer s.leave()
+		defer func() { <-s.busy }()
+	}
+	if !k.isExempt {
+		if !acquire(k.ctx, k.client.slots, k.deadline.Add(-k.reserve)) {
+			return k.retries.result(cmp.Or(k.interruption(), errorf("OVERLOADED",
+				"the call timed out behind earlier ones: use Batch, or raise MaxCalls")))
+		}
+		defer func() { <-k.client.slots }()
 	}
 	if k.retries.last == nil {
 		k.node = int(k.client.preferred.Load())
@@ -92,6 +102,7 @@ func (k *call) extendIfUsedUp(started time.Time) {
 // record prepares the attempt after a failure, and reports whether to make it.
 func (k *call) record(f *failure) bool {
 	c := k.client
+	k.failures++
 	if f.blamesNode() && k.ctx.Err() != context.Canceled {
 		c.avoid(k.node)
 	}
@@ -127,6 +138,10 @@ func (k *call) interruption() *Error {
 func (k *call) estimate() (estimate, *failure) {
 	e, ok := k.client.clock.current(k.client.keyspace, time.Now())
 	if s := k.client.session; ok && (s == nil || !s.needsHello) {
+		// A write needs its pin at once, since its response may get lost.
+		if id, ok := k.client.keyspaceIDs.Load(k.client.keyspace); ok {
+			k.client.pin.offer(id.(string))
+		}
 		return e, nil
 	}
 	return k.hello()
@@ -146,6 +161,23 @@ func (k *call) hello() (estimate, *failure) {
 		r.session.needsHello = false
 	}
 	return c.clock.sample(c.keyspace, h, headerInt(res.Header, clockHeader), asked, time.Now()), nil
+}
+
+// acquire takes a place in a semaphore, unless ctx ends or the deadline passes first.
+func acquire(ctx context.Context, semaphore chan<- struct{}, deadline time.Time) bool {
+	select {
+	case semaphore <- struct{}{}:
+		return true
+	default:
+	}
+	ctx, cancel := context.WithDeadline(ctx, deadline)
+	defer cancel()
+	select {
+	case semaphore <- struct{}{}:
+		return true
+	case <-ctx.Done():
+		return false
+	}
 }
 
 // backoff grows exponentially to about a second, with jitter.

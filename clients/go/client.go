@@ -10,6 +10,7 @@ import (
 	"context"
 	"math/rand/v2"
 	"net/http"
+	"sync"
 	"sync/atomic"
 	"time"
 )
@@ -41,19 +42,24 @@ type Client struct {
 	level    Level
 	timeout  time.Duration
 	session  *session
+	pin      *pin // only within a call
 	// The map or set whose items are the keys, if any.
 	kind, name string
 }
 
 // cluster is the state that all views share.
 type cluster struct {
-	urls      []string
-	token     string
-	transport *http.Transport
-	preferred atomic.Int32
-	clock     idClock
-	lifetime  context.Context
-	shutDown  context.CancelCauseFunc
+	urls        []string
+	token       string
+	transports  []*http.Transport // one for each node
+	slots       chan struct{}     // has an element for each call that runs
+	keyspaceIDs sync.Map          // the id that each name had in the latest response
+	onAttempt   func(context.Context, Attempt)
+	traceparent func(context.Context) string
+	preferred   atomic.Int32
+	clock       idClock
+	lifetime    context.Context
+	shutDown    context.CancelCauseFunc
 }
 
 // New returns a client, which connects on first use.
@@ -75,7 +81,9 @@ func New(config Config) (*Client, error) {
 // lost, and block others until their leases expire. It always returns nil.
 func (c *Client) Close() error {
 	c.shutDown(ErrClosed)
-	c.transport.CloseIdleConnections()
+	for _, transport := range c.transports {
+		transport.CloseIdleConnections()
+	}
 	return nil
 }
 

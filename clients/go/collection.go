@@ -71,6 +71,7 @@ func (c collection) Watch(ctx context.Context, options WatchOptions) (*Watch, er
 // Delete removes the versions that it lists, and returns their number. It is not atomic, so repeat
 // it after an error.
 func (c collection) Delete(ctx context.Context) (count int, err error) {
+	c.view = c.view.pinned()
 	var ops []Op
 	flush := func() bool {
 		if err = c.deleteSeen(ctx, ops); err == nil {

@@ -2,6 +2,7 @@ package dunlin
 
 import (
 	"cmp"
+	"context"
 	"crypto/tls"
 	"crypto/x509"
 	"net"
@@ -32,6 +33,27 @@ type Config struct {
 	Cert, Key string
 	// TLS has further settings, such as GetClientCertificate to follow renewals.
 	TLS *tls.Config
+	// MaxCalls limits the calls that run at once, and so the connections. Further calls wait within
+	// their timeout. Watches, locks and streams do not count. Default: 256.
+	MaxCalls int
+	// OnAttempt is called after each request, for logs and metrics. Calls may be concurrent.
+	OnAttempt func(context.Context, Attempt)
+	// Traceparent returns the W3C trace context of a call, which is sent with each request.
+	Traceparent func(context.Context) string
+}
+
+// An Attempt is one HTTP request of a call.
+type Attempt struct {
+	// URL is the node's. Path is percent-encoded, and may contain a key.
+	URL, Method, Path string
+	// Retries is how many attempts of the call have failed before this one.
+	Retries int
+	// Status is 0 if no response arrived.
+	Status int
+	// Duration lasts until the response's headers.
+	Duration time.Duration
+	// Err says why the request failed. The call may still succeed.
+	Err error
 }
 
 // NoToken is the [Config.Token] that sends none, even if DUNLIN_TOKEN is set.
@@ -56,13 +78,18 @@ func (c Config) cluster() (*cluster, error) {
 		return nil, ErrInvalidConfig.with("the token is damaged: use `dunlin token create`")
 	case c.Timeout < 0:
 		return nil, ErrInvalidConfig.with("the timeout is negative: use 0 for the default")
+	case c.MaxCalls < 0:
+		return nil, ErrInvalidConfig.with("MaxCalls is negative: use 0 for the default")
 	}
+	// The default stays below a node's connection limit.
+	shared.slots = make(chan struct{}, cmp.Or(c.MaxCalls, 256))
+	shared.onAttempt, shared.traceparent = c.OnAttempt, c.Traceparent
 	// With its own dialer, a transport uses HTTP/1.1, where a timeout discards the connection.
-	shared.transport = &http.Transport{
+	transport := &http.Transport{
 		DialContext:            (&net.Dialer{Timeout: maxAttempt}).DialContext,
 		TLSHandshakeTimeout:    maxAttempt,
 		DisableCompression:     true,
-		MaxIdleConnsPerHost:    256,
+		MaxIdleConnsPerHost:    cap(shared.slots),
 		IdleConnTimeout:        time.Minute,
 		ExpectContinueTimeout:  time.Second,
 		MaxResponseHeaderBytes: 128 << 10,
@@ -75,11 +102,12 @@ func (c Config) cluster() (*cluster, error) {
 				"without a user, a query or a /v1/ route", i+1)
 		}
 		shared.urls = append(shared.urls, strings.TrimRight(base.String(), "/"))
-		if base.Scheme == "https" && shared.transport.TLSClientConfig == nil {
-			if shared.transport.TLSClientConfig, err = c.tlsConfig(); err != nil {
+		if base.Scheme == "https" && transport.TLSClientConfig == nil {
+			if transport.TLSClientConfig, err = c.tlsConfig(); err != nil {
 				return nil, err
 			}
 		}
+		shared.transports = append(shared.transports, transport.Clone())
 	}
 	return shared, nil
 }

@@ -136,7 +136,7 @@ func (l *Lock) keepAlive() {
 	for next := l.renewed.Add(l.lease / 3); sleep(l.ctx, time.Until(next)) && l.Held(); {
 		sent, err := l.post(l.begin(l.ctx), "renew", fields{"token": l.token}, 0)
 		switch {
-		case errors.Is(err, ErrConditionFailed):
+		case errors.Is(err, ErrConditionFailed), errors.Is(err, ErrUnknownKeyspace):
 			l.cancel(ErrLockLost)
 		case err != nil:
 			next = time.Now().Add(min(l.lease/20, time.Second))
@@ -162,7 +162,7 @@ func (l *Lock) post(k *call, action string, body fields, wait time.Duration) (
 	sent time.Time, err error,
 ) {
 	r := l.client.request(http.MethodPost, "locks", ":"+action)
-	body["name"], r.wait = l.name, wait
+	body["name"], r.wait, k.isExempt = l.name, wait, true
 	r.setJSON(body.encode())
 	err = k.run(func(k *call) *failure {
 		sent = time.Now()

@@ -3,6 +3,7 @@ package dunlin
 import (
 	"bytes"
 	"cmp"
+	"context"
 	"crypto/tls"
 	"errors"
 	"io"
@@ -72,7 +73,7 @@ func (r *request) setJSON(body []byte) {
 }
 
 // send makes one HTTP request. The caller must close a successful response.
-func (k *call) send(r *request) (*response, *failure) {
+func (k *call) send(r *request) (_ *response, f *failure) {
 	c := k.client
 	left := time.Until(k.deadline)
 	grace := min(maxGrace, k.attemptTime/2, left/10)
@@ -85,9 +86,22 @@ func (k *call) send(r *request) (*response, *failure) {
 	if err != nil {
 		return nil, &failure{err: ErrInvalidArgument.with("%w", err)}
 	}
+	if !strings.HasPrefix(r.path, "/v1/hello/") {
+		if id := c.pin.use(); id != "" {
+			req.Header.Set(keyspaceIDHeader, id)
+		}
+	}
+	if c.traceparent != nil {
+		if parent := c.traceparent(k.ctx); parent != "" && isToken(parent) {
+			req.Header.Set("Traceparent", parent)
+		}
+	}
 
 	ctx, cancel := c.bind(k.ctx)
 	res := &response{ctx: ctx, cancel: cancel, url: c.urls[k.node], writes: r.writes}
+	if c.onAttempt != nil {
+		defer func(started time.Time) { k.report(r, res, f, time.Since(started)) }(time.Now())
+	}
 	res.watchdog = newWatchdog(timeout+grace+r.wait, func() { cancel(errSilent) })
 	if r.stream != nil {
 		req.Body = io.NopCloser(res.watchdog.sending(r.stream))
@@ -98,19 +112,43 @@ func (k *call) send(r *request) (*response, *failure) {
 	trace := &httptrace.ClientTrace{GotConn: func(httptrace.GotConnInfo) { connected.Store(true) }}
 	req = req.WithContext(httptrace.WithClientTrace(ctx, trace))
 	// Unlike an http.Client, a transport never follows redirects.
-	res.Response, err = c.transport.RoundTrip(req)
+	res.Response, err = c.transports[k.node].RoundTrip(req)
 	res.watchdog.endSending()
 	if err != nil {
 		defer cancel(nil)
+		if ctx.Err() != nil && k.ctx.Err() != context.Canceled {
+			// A balancer that has forgotten one connection has probably forgotten them all.
+			c.transports[k.node].CloseIdleConnections()
+		}
 		return nil, res.missing(err, connected.Load())
 	}
 	c.clock.observe(c.keyspace, headerInt(res.Header, clockHeader))
 	r.session.advance(res.Header.Get(sessionHeader))
-	if res.StatusCode/100 != 2 {
-		defer res.close()
-		return nil, res.refusal()
+	if id := res.Header.Get(keyspaceIDHeader); id != "" {
+		c.keyspaceIDs.Store(c.keyspace, id)
+		c.pin.offer(id)
 	}
-	return res, nil
+	if res.StatusCode/100 == 2 {
+		return res, nil
+	}
+	defer res.close()
+	if f = res.refusal(); f.keyspaceChanged {
+		if c.clock.forget(c.keyspace); c.pin.release() {
+			f.retry = "new"
+		}
+	}
+	return nil, f
+}
+
+func (k *call) report(r *request, res *response, f *failure, took time.Duration) {
+	a := Attempt{URL: res.url, Method: r.method, Path: r.path, Retries: k.failures, Duration: took}
+	if res.Response != nil {
+		a.Status = res.StatusCode
+	}
+	if f != nil {
+		a.Err = f.err
+	}
+	k.client.onAttempt(k.ctx, a)
 }
 
 // A reply is the JSON of a successful response.

@@ -29,6 +29,8 @@ type problem struct {
 	Settled bool         `json:"settled"`
 	Retry   string       `json:"retry"`
 	Failed  []failedItem `json:"failed"`
+
+	KeyspaceChanged bool `json:"keyspace_changed"`
 }
 
 type failedItem struct {
@@ -59,6 +61,8 @@ func (p problem) failure(writes bool) *failure {
 		mayApply: writes && p.InDoubt != nil && *p.InDoubt,
 		settled:  p.Settled,
 		retry:    p.Retry,
+
+		keyspaceChanged: p.KeyspaceChanged && (p.InDoubt == nil || !*p.InDoubt),
 	}
 }
 

@@ -22,6 +22,8 @@ type failure struct {
 	mayApply bool
 	settled  bool
 	retry    string
+	// The name means another keyspace than the call's, and the request had no effect.
+	keyspaceChanged bool
 }
 
 // blamesNode reports whether other calls should avoid the node too.

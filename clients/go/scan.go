@@ -60,6 +60,7 @@ func (c *Client) scan(
 	if o.Limit < 0 {
 		return ErrInvalidArgument.with("the limit is negative: use 0 for all keys")
 	}
+	c = c.pinned()
 	r := c.kvRequest(http.MethodGet, "")
 	if forDelete {
 		r.header.Set("Dunlin-For-Delete", "true")

@@ -1,10 +1,6 @@
 package dunlin
 
-import (
-	"context"
-	"sync/atomic"
-	"time"
-)
+import "sync/atomic"
 
 type session struct {
 	busy  chan struct{}
@@ -31,25 +27,13 @@ func (c *Client) SessionToken() string {
 	return *c.session.token.Load()
 }
 
-// sessionless returns a view for background work, which must not wait for a session.
+// sessionless returns the view of one lock or watch, whose work must not wait for a
+// session.
 func (c *Client) sessionless() *Client {
-	view := c.At("")
+	view := c.pinned().At("")
 	view.session = nil
 	return view
 }
-
-func (s *session) enter(ctx context.Context, deadline time.Time) bool {
-	ctx, cancel := context.WithDeadline(ctx, deadline)
-	defer cancel()
-	select {
-	case s.busy <- struct{}{}:
-		return true
-	case <-ctx.Done():
-		return false
-	}
-}
-
-func (s *session) leave() { <-s.busy }
 
 func (s *session) advance(token string) {
 	if s != nil && token != "" {

@@ -61,6 +61,7 @@ func (c *Client) UpdateMany(
 			return nil, updates[i].err
 		}
 	}
+	c = c.pinned()
 	deadline := time.Now().Add(c.timeout)
 	for round := 0; ; round++ {
 		read, err := c.transact(ctx, gets)

@@ -64,7 +64,7 @@ func (k *call) upload(op Op, source io.Reader) (version Version, err error) {
 	if err != nil {
 		return "", err
 	}
-	r.writes = true
+	r.writes, k.isExempt = true, true
 	err = k.run(func(k *call) (f *failure) {
 		if _, f = k.hello(); f != nil {
 			return f

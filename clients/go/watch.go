@@ -136,6 +136,7 @@ func (w *Watch) Close() error {
 }
 
 func (w *Watch) connect(k *call) (stream *eventStream, err error) {
+	k.isExempt = true
 	err = k.run(func(k *call) (f *failure) {
 		var token string
 		stream, token, f = k.openEvents(w.request)

@@ -56,11 +56,7 @@ func Start(t testing.TB, options Options) *Cluster {
 	if len(options.Regions) > 0 {
 		args = append(args, "--regions", strings.Join(options.Regions, ","))
 	}
-	// A parallel test can take the free ports first.
 	ready := launch(t, program, args)
-	for tries := 1; ready.Code == "ADDRESS_IN_USE" && tries < 5; tries++ {
-		ready = launch(t, program, args)
-	}
 	if ready.Chaos == "" {
 		t.Fatalf("dunlintest: %s did not start a cluster: %s", program, ready.Message)
 	}
@@ -92,8 +88,8 @@ func (c *Cluster) Client(t testing.TB, nodes ...int) *dunlin.Client {
 }
 
 type announcement struct {
-	Code, Message, Chaos string
-	Nodes                []struct{ HTTP string }
+	Message, Chaos string
+	Nodes          []struct{ HTTP string }
 }
 
 func launch(t testing.TB, program string, args []string) (ready announcement) {

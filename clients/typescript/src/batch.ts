@@ -2,10 +2,11 @@ import { entryOf, keyBytes, toJson, VERSION, type JsonEntry } from "./encoding.j
 import { asDunlinError, type DunlinError } from "./errors.js";
 import { Call } from "./link/call.js";
 import type { WriteId } from "./link/clock.js";
-import type { Scope } from "./link/link.js";
+import { pinned, type Scope } from "./link/link.js";
 import { Attempts, Failure, type Problem } from "./link/retry.js";
 import { postJson } from "./link/transport.js";
 import { Mutation } from "./mutation.js";
+import { warnOfCallOptions, warnOfOthers } from "./options.js";
 import { get } from "./read.js";
 import type { Bytes, Entry, LevelOptions, Write, Written } from "./types.js";
 import { write, writtenOf, type JsonWritten } from "./write.js";
@@ -48,6 +49,7 @@ export async function batch(
   items: readonly (BatchItem | Mutation)[],
   options: LevelOptions,
 ): Promise<BatchResult[]> {
+  scope = pinned(scope);
   const tasks = items.map(taskOf);
   const results: BatchResult[] = [];
   for (const group of groups(tasks)) {
@@ -70,7 +72,11 @@ export async function batch(
 
 function taskOf(item: BatchItem | Mutation): Task {
   if (item instanceof Mutation) return item;
-  if (item.op !== "get") return new Mutation(item);
+  if (item.op !== "get") {
+    warnOfCallOptions("batch", item);
+    return new Mutation(item);
+  }
+  warnOfOthers("a get in a batch", item, "op key");
   const key = keyBytes(item.key);
   return { op: "get", key, size: key.length, fitsJson: true };
 }
@@ -93,7 +99,14 @@ async function runGroup(call: Call, group: Task[]): Promise<BatchResult[]> {
   const items = group.map((task): Sent => ({ task }));
   const together = items.filter(({ task }) => task.fitsJson);
   const attempts = new Attempts(together.some(({ task }) => task.op !== "get"));
-  if (together.length > 0) await call.retry((node) => send(call, node, together), attempts);
+  const attempt = (node: URL) =>
+    send(call, node, together).catch((error: unknown) => {
+      if (error instanceof Failure && error.row.next === "new" && !attempts.inDoubt) {
+        for (const item of together) item.id = undefined;
+      }
+      throw error;
+    });
+  if (together.length > 0) await call.retry(attempt, attempts);
 
   const results: BatchResult[] = [];
   const queue = items.entries();

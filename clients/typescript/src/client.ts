@@ -3,11 +3,12 @@ import { MergingMap, MergingSet } from "./collections.js";
 import { bytes, keyBytes, PRINTABLE } from "./encoding.js";
 import { invalid } from "./errors.js";
 import { Call } from "./link/call.js";
-import { Link, type Scope, type SessionState } from "./link/link.js";
+import { Link, pinned, type Scope, type SessionState } from "./link/link.js";
 import { settingsOf } from "./link/settings.js";
 import { Semaphore } from "./link/waiting.js";
 import { acquire, type Lock, type LockOptions } from "./lock.js";
 import { Mutation } from "./mutation.js";
+import { CALL, LEVEL, warnOfOthers } from "./options.js";
 import { download, get, type Download } from "./read.js";
 import { scan, type ScanOptions } from "./scan.js";
 import { transact, updateMany } from "./transaction.js";
@@ -63,6 +64,7 @@ export class Keyspace {
 
   /** Returns a key's entry, or `null` if it has no value. */
   async get(key: Bytes, options: LevelOptions = {}): Promise<Entry | null> {
+    warnOfOthers("get", options, LEVEL);
     const checked = keyBytes(key);
     return Call.run(this.#scope, options, (call) => get(call, checked));
   }
@@ -108,7 +110,8 @@ export class Keyspace {
    * value. `change` runs again after each conflict, until the timeout.
    */
   async update(key: Bytes, change: Updater, options: UpdateOptions = {}): Promise<Buffer | null> {
-    return update(this.#scope, keyBytes(key), change, options);
+    warnOfOthers("update", options, `${CALL} ttl keepTtl`);
+    return update(pinned(this.#scope), keyBytes(key), change, options);
   }
 
   /**
@@ -119,6 +122,7 @@ export class Keyspace {
     items: Items,
     options: LevelOptions = {},
   ): Promise<{ [Index in keyof Items]: BatchResult<Items[Index]> }> {
+    warnOfOthers("batch", options, LEVEL);
     const results = await batch(this.#scope, items, options);
     return results as { [Index in keyof Items]: BatchResult<Items[Index]> };
   }
@@ -131,6 +135,7 @@ export class Keyspace {
     items: Items,
     options: TransactOptions = {},
   ): Promise<{ [Index in keyof Items]: TransactionResult<Items[Index]> }> {
+    warnOfOthers("transact", options, `${CALL} returnCurrent`);
     const results = await transact(this.#scope, items, options);
     return results as { [Index in keyof Items]: TransactionResult<Items[Index]> };
   }
@@ -141,12 +146,14 @@ export class Keyspace {
     change: ManyUpdater,
     options: UpdateOptions = {},
   ): Promise<(Buffer | null)[]> {
-    return updateMany(this.#scope, keys.map(keyBytes), change, options);
+    warnOfOthers("updateMany", options, `${CALL} ttl keepTtl`);
+    return updateMany(pinned(this.#scope), keys.map(keyBytes), change, options);
   }
 
   /** Yields entries in key order, and fetches pages as needed. A scan is not a snapshot. */
   scan(options: ScanOptions = {}): AsyncGenerator<Entry, void> {
-    return scan(this.#scope, options);
+    warnOfOthers("scan", options, `${LEVEL} prefix start end limit reverse keysOnly`);
+    return scan(pinned(this.#scope), options);
   }
 
   /**
@@ -163,18 +170,21 @@ export class Keyspace {
 
   /** Opens a value as a stream, or returns `null` if the key has no value. */
   async download(key: Bytes, options: LevelOptions = {}): Promise<Download | null> {
+    warnOfOthers("download", options, LEVEL);
     const checked = keyBytes(key);
     return Call.run(this.#scope, options, (call) => download(call, checked));
   }
 
   /** Watches a key or a prefix. Resolves once the watch covers all later writes. */
   watch(options: WatchOptions): Promise<Watch> {
-    return Watch.start(this.#scope, options);
+    warnOfOthers("watch", options, `${CALL} key prefix initial keysOnly resume`);
+    return Watch.start(pinned(this.#scope), options);
   }
 
   /** Acquires a lock, or returns `null` if it is still taken after `wait`. */
   lock(name: string, options: LockOptions = {}): Promise<Lock | null> {
-    return acquire(this.#scope, name, options);
+    warnOfOthers("lock", options, `${CALL} lease wait`);
+    return acquire(pinned(this.#scope), name, options);
   }
 
   /** Returns the map with this name. It needs a merging keyspace. */

@@ -1,8 +1,9 @@
 import { batch } from "./batch.js";
 import type { Keyspace } from "./client.js";
 import { asDunlinError, hasCode, invalid, type DunlinError } from "./errors.js";
-import type { Scope } from "./link/link.js";
+import { pinned, type Scope } from "./link/link.js";
 import { Mutation } from "./mutation.js";
+import { LEVEL, warnOfOthers, warnOnce } from "./options.js";
 import { PAGE_KEYS, scan, type ScanOptions } from "./scan.js";
 import type { Bytes, Entry, LevelOptions, PutOptions, WriteOptions } from "./types.js";
 import type { Watch, WatchOptions } from "./watch.js";
@@ -33,21 +34,23 @@ abstract class Collection {
     if (!options || typeof options !== "object" || Symbol.iterator in options) {
       throw invalid("`delete` removes all items, and takes only options: use `remove` for one");
     }
+    warnOfOthers("delete", options, `${LEVEL} prefix start end limit reverse`);
+    const scope = pinned(this.#scope);
     const items: Mutation[] = [];
     let count = 0;
     const flush = async () => {
       const page = items.splice(0);
-      let errors = await this.#remove(page, options);
+      let errors = await removeAll(scope, page, options);
       const refused = page.filter((_, index) => lacksSeenVersions(errors[index]));
       for (const item of refused) item.seenVersion = undefined;
       errors = errors.filter((it) => it && !lacksSeenVersions(it));
-      if (errors.length === 0) errors = await this.#remove(refused, options);
+      if (errors.length === 0) errors = await removeAll(scope, refused, options);
       const error = errors.find((it) => it?.inDoubt) ?? errors.find(Boolean);
       if (error) throw error;
       count += page.length;
     };
     const headers = { "dunlin-for-delete": "true" };
-    const listing = scan(this.#scope, { ...options, keysOnly: true }, headers);
+    const listing = scan(scope, { ...options, keysOnly: true }, headers);
     for await (const { key, version } of listing) {
       const item = new Mutation({ op: "delete", key });
       item.seenVersion = version;
@@ -59,17 +62,18 @@ abstract class Collection {
 
   /** Watches all items. The key of a change is the field or member. */
   watch(options: Omit<WatchOptions, "key" | "prefix"> = {}): Promise<Watch> {
+    if (Reflect.get(options, "prefix")) warnOnce("a watch of a map or set ignores `prefix`");
     return this.view.watch({ ...options, prefix: "" });
   }
+}
 
-  /** Returns each item's error, if it has one. */
-  async #remove(items: Mutation[], options: LevelOptions): Promise<(DunlinError | undefined)[]> {
-    try {
-      const results = await batch(this.#scope, items, options);
-      return results.map((it) => (it.status === "rejected" ? it.reason : undefined));
-    } catch (error) {
-      return items.map(() => asDunlinError(error));
-    }
+/** Returns each item's error, if it has one. */
+async function removeAll(scope: Scope, items: Mutation[], options: LevelOptions) {
+  try {
+    const results = await batch(scope, items, options);
+    return results.map((it) => (it.status === "rejected" ? it.reason : undefined));
+  } catch (error) {
+    return items.map(() => asDunlinError(error));
   }
 }
 

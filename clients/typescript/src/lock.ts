@@ -7,6 +7,7 @@ import type { Response } from "./link/response.js";
 import { backoff, isTransient } from "./link/retry.js";
 import { postJson } from "./link/transport.js";
 import { sleep } from "./link/waiting.js";
+import { CALL, warnOfOthers } from "./options.js";
 import type { CallOptions } from "./types.js";
 
 /** How to acquire a lock. The timeout and the signal apply only to the acquisition. */
@@ -62,6 +63,7 @@ export class Lock {
   async release(options: CallOptions = {}): Promise<void> {
     const wasHeld = this.held;
     this.#end(new DunlinError("CANCELLED", "the lock was released"));
+    warnOfOthers("release", options, CALL);
     const { name, token } = this.#grant;
     if (wasHeld) await notify(new Call(this.#scope, options), "release", { name, token });
     else withdraw(this.#scope, { name, token });

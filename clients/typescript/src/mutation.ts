@@ -13,6 +13,7 @@ import {
 import { DunlinError, invalid } from "./errors.js";
 import type { Call } from "./link/call.js";
 import { postJson, type Request } from "./link/transport.js";
+import { warnOnce } from "./options.js";
 import type { AppendOptions, Bytes, IncrOptions, PutOptions, Write } from "./types.js";
 
 type AnyOptions = PutOptions & IncrOptions & AppendOptions & { by?: bigint | number };
@@ -119,6 +120,11 @@ function checkNames(write: Write): void {
   }
   const known = [...COMMON, ...OPTIONS[write.op], ...CALL];
   for (const [name, value] of Object.entries(write)) {
+    if (value === undefined && (name === "ifVersion" || name === "ifValue")) {
+      warnOnce(
+        `\`${name}\` is undefined, and so no condition: for a missing key, use \`ifAbsent\``,
+      );
+    }
     if (value !== undefined && !known.includes(name)) {
       throw invalid(`${write.op} has no option \`${name}\`. It takes ${known.slice(1).join(", ")}`);
     }

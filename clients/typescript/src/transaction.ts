@@ -14,6 +14,7 @@ import { Call } from "./link/call.js";
 import type { Scope } from "./link/link.js";
 import { postJson } from "./link/transport.js";
 import { Mutation } from "./mutation.js";
+import { warnOfCallOptions, warnOfOthers } from "./options.js";
 import type { Bytes, CallOptions, Conditions, Entry, Written } from "./types.js";
 import { afterConflict, type UpdateOptions } from "./update.js";
 import { withId, writtenOf, type JsonWritten } from "./write.js";
@@ -115,7 +116,9 @@ function replacement(old: JsonResult, value: Buffer | null, { ttl, keepTtl }: Up
 }
 
 function encode(item: TransactionItem, returnCurrent = false): string {
+  warnOfCallOptions("transact", item);
   if (item.op === "check_lock") {
+    warnOfOthers("check_lock", item, "op key token");
     const { op, key, token } = item;
     return toJson({ op, key_base64: keyBytes(key).toString("base64"), token });
   }

@@ -1,3 +1,5 @@
+import type { DunlinError } from "./errors.js";
+
 /** A key or a value. Strings are stored as UTF-8. */
 export type Bytes = string | Uint8Array;
 
@@ -35,6 +37,28 @@ export interface ClientOptions {
   cert?: Bytes;
   /** The private key of `cert`, as PEM or a path. */
   key?: Bytes;
+  /** Further calls wait. Watches, locks and streams do not count. Default: 128. */
+  maxCalls?: number;
+  /** Is called after each request, for logs and metrics. */
+  onAttempt?: (attempt: Attempt) => void;
+  /** Returns the current W3C trace context, which is sent with each request. */
+  traceparent?: () => string | undefined;
+}
+
+/** One HTTP request of a call. */
+export interface Attempt {
+  /** The node. */
+  url: string;
+  method: string;
+  /** Percent-encoded. It may contain a key. */
+  path: string;
+  /** How many requests of the call have failed before this one. */
+  retries: number;
+  /** Missing if no response arrived. */
+  status?: number;
+  millis: number;
+  /** Why the request failed. The call may still succeed. */
+  error?: DunlinError;
 }
 
 /** The options of every call. */

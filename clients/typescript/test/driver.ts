@@ -17,6 +17,8 @@ interface Command extends Partial<
 > {
   op: string;
   return_current?: boolean;
+  traceparent?: string;
+  max_calls?: number;
   name: string;
   path: string;
   items: Command[];
@@ -26,6 +28,7 @@ interface Command extends Partial<
 }
 
 let client: Client | undefined;
+const attempts: unknown[] = [];
 const superseded: true[] = [];
 const onSuperseded = () => superseded.push(true);
 const sessions = new Map<string, Session>();
@@ -113,7 +116,16 @@ async function run(command: Command): Promise<unknown> {
   const { op, name, level, timeout, cancel_after } = command;
   if (op === "connect") {
     await client?.close();
-    client = new Client({ ...command, key: command.cert_key });
+    const { traceparent, max_calls: maxCalls } = command;
+    attempts.length = 0;
+    client = new Client({
+      ...command,
+      key: command.cert_key,
+      maxCalls,
+      traceparent: () => traceparent,
+      onAttempt: (it) =>
+        traceparent && attempts.push([it.method, it.path, it.retries, it.status ?? 0, !!it.error]),
+    });
     return null;
   }
   const base = required(command.session ? sessions.get(command.session) : client);
@@ -225,6 +237,8 @@ async function run(command: Command): Promise<unknown> {
     case "close":
       watches.get(name)?.close();
       return locks.get(name)?.release(options);
+    case "attempts":
+      return attempts;
     case "superseded":
       return superseded.splice(0).length > 0;
     case "parallel":

@@ -23,7 +23,7 @@ from .errors import (
     Unavailable,
 )
 from .merging import AsyncMap, AsyncSet, Map, Set
-from .results import Current, Entry, Event, Written
+from .results import Attempt, Current, Entry, Event, Written
 
 __version__ = "0.1.3"
 
@@ -35,6 +35,7 @@ __all__ = [
     "AsyncReader",
     "AsyncSet",
     "AsyncWatch",
+    "Attempt",
     "BatchError",
     "Client",
     "ConditionFailed",

@@ -29,6 +29,7 @@ try:
 except ImportError:
     _IS_AVAILABLE = False
 
+TIMED_OUT = "the request timed out"
 MAX_IDLE = 64
 IDLE_SECONDS = 60
 # A body of this size fits into the socket's buffer, so sending needs no flow control.
@@ -155,7 +156,7 @@ class Connection:
             while not response.is_complete:
                 response.feed(peer.recv(_BUFFER_BYTES))
         except TimeoutError:
-            raise Broken("the request timed out") from None
+            raise Broken(TIMED_OUT) from None
         except OSError as error:
             raise Broken(str(error)) from None
         return response
@@ -210,7 +211,7 @@ class AsyncConnection(asyncio.Protocol):
         return self._response
 
     def _start_timer(self) -> None:
-        self._timer = self._loop.call_later(self._timeout, self.close, "the request timed out")
+        self._timer = self._loop.call_later(self._timeout, self.close, TIMED_OUT)
 
     def data_received(self, data: bytes) -> None:
         if self._ended is None or self._ended.done():
@@ -271,6 +272,9 @@ class Idle(Generic[C]):
 
     def close(self) -> None:
         self._is_closed = True
+        self.discard()
+
+    def discard(self) -> None:
         for idle in list(self._nodes.values()):
             with suppress(IndexError):
                 while True:

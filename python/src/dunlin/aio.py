@@ -17,6 +17,7 @@ from ._base import BaseClient, described
 from ._core import forms, operations, queueing, transactions
 from ._core.download import Download
 from ._core.forms import Key, Level, Value
+from ._core.hooks import Hooks
 from ._core.lock import Holder
 from ._core.operations import FilePath
 from ._core.scan import Scan, ScanOptions
@@ -24,9 +25,9 @@ from ._core.scope import Scope
 from ._core.sources import PART_BYTES
 from ._core.watch import Feed
 from ._drivers.aio import AsyncIo, acquired
-from .errors import LockLost
+from .errors import LockLost, invalid
 from .merging import AsyncMap, AsyncSet
-from .results import Entry, Event
+from .results import Attempt, Entry, Event
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -56,6 +57,10 @@ class AsyncClient(BaseClient):
     """`Client` for asyncio, with the same arguments and methods.
 
     Each event loop has its own connections. A cancelled write may still take effect, once.
+
+    Args:
+        max_calls: Further calls of an event loop wait. Each call has a connection, and a node takes
+            512 from one address.
     """
 
     def __init__(
@@ -72,13 +77,19 @@ class AsyncClient(BaseClient):
         cert: tuple[FilePath, FilePath] | None = None,
         context: FilePath | None = None,
         transport: httpx.AsyncBaseTransport | None = None,
+        max_calls: int = 32,
+        on_attempt: Callable[[Attempt], object] | None = None,
+        traceparent: Callable[[], str | None] | None = None,
     ) -> None:
         settings = _settings.find(urls, context, token, ca, cert)
-        self._io = AsyncIo(settings.tls, transport)
+        if max_calls < 1:
+            raise invalid(f"`max_calls` must be at least 1, not {max_calls}")
+        self._io = AsyncIo(settings.tls, transport, max_calls)
         keyspace = _settings.keyspace(keyspace)
         super().__init__(
             self._io, settings, keyspace, level, timeout, plain_writes, ordered_session
         )
+        self._scope.link.hooks = Hooks(on_attempt, traceparent)
 
     get = _method(operations.get)
     get_entry = _method(operations.get_entry)

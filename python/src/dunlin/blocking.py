@@ -18,6 +18,7 @@ from ._base import BaseClient, described
 from ._core import forms, operations, transactions
 from ._core.download import Download
 from ._core.forms import Key, Level, Value
+from ._core.hooks import Hooks
 from ._core.lock import Holder
 from ._core.operations import FilePath
 from ._core.process import PerProcess
@@ -27,7 +28,7 @@ from ._core.watch import Feed
 from ._drivers.blocking import BlockingIo, run
 from .errors import LockLost
 from .merging import Map, Set
-from .results import Entry, Event
+from .results import Attempt, Entry, Event
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -71,6 +72,8 @@ class Client(BaseClient):
             `context` are read again when they change.
         context: A context file, which names the addresses, `ca` and `cert`.
         transport: A transport of httpx, such as one with a proxy. It has TLS settings of its own.
+        on_attempt: Is called after each request, for logs and metrics. It is not awaited.
+        traceparent: Returns the current W3C trace context, which is sent with each request.
     """
 
     def __init__(
@@ -87,6 +90,8 @@ class Client(BaseClient):
         cert: tuple[FilePath, FilePath] | None = None,
         context: FilePath | None = None,
         transport: httpx.BaseTransport | None = None,
+        on_attempt: Callable[[Attempt], object] | None = None,
+        traceparent: Callable[[], str | None] | None = None,
     ) -> None:
         settings = _settings.find(urls, context, token, ca, cert)
         self._io = BlockingIo(settings.tls, transport)
@@ -94,6 +99,7 @@ class Client(BaseClient):
         super().__init__(
             self._io, settings, keyspace, level, timeout, plain_writes, ordered_session
         )
+        self._scope.link.hooks = Hooks(on_attempt, traceparent)
 
     get = _method(operations.get)
     get_entry = _method(operations.get_entry)

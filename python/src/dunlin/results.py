@@ -4,7 +4,10 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 from datetime import datetime
-from typing import Literal
+from typing import TYPE_CHECKING, Literal
+
+if TYPE_CHECKING:
+    from .errors import DunlinError
 
 
 @dataclass(slots=True)
@@ -43,6 +46,24 @@ class Written:
     # Not a field, so that `==`, `astuple` and the constructor ignore it.
     superseded = False
     """Whether a plain write has met a higher version, and may have lost to an earlier write."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Attempt:
+    """One HTTP request of a call, for `on_attempt`."""
+
+    url: str
+    """The node."""
+    method: str
+    path: str
+    """Percent-encoded. It may contain a key."""
+    retries: int
+    """How many attempts of the call have failed before this one."""
+    status: int | None
+    """`None` if no response arrived."""
+    seconds: float
+    error: DunlinError | None
+    """Why the request failed. The call may still succeed."""
 
 
 @dataclass(slots=True)

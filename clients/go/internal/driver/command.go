@@ -39,6 +39,8 @@ type command struct {
 	KeysOnly     bool            `json:"keys_only"`
 
 	ReturnCurrent bool `json:"return_current"`
+	MaxCalls      int  `json:"max_calls"`
+	Traceparent   string
 }
 
 func (c command) by() int64 {

@@ -22,6 +22,7 @@ import (
 type driver struct {
 	client            *dunlin.Client
 	sessions, handles sync.Map
+	attempts          [][]any
 }
 
 var superseded atomic.Bool
@@ -118,6 +119,8 @@ func (d *driver) run(c command) (any, error) {
 			return nil, lock.Release(ctx)
 		}
 		return nil, handle.(*dunlin.Watch).Close()
+	case "attempts":
+		return d.attempts, nil
 	case "superseded":
 		return superseded.Swap(false), nil
 	case "parallel":
@@ -130,9 +133,16 @@ func (d *driver) connect(c command) (err error) {
 	if d.client != nil {
 		d.client.Close()
 	}
+	d.attempts = nil
 	d.client, err = dunlin.New(dunlin.Config{
 		URLs: c.URLs, Keyspace: c.Keyspace, Timeout: c.Timeout.duration(),
-		Token: c.Token, CA: c.CA, Cert: c.Cert, Key: c.CertKey,
+		Token: c.Token, CA: c.CA, Cert: c.Cert, Key: c.CertKey, MaxCalls: c.MaxCalls,
+		Traceparent: func(context.Context) string { return c.Traceparent },
+		OnAttempt: func(_ context.Context, a dunlin.Attempt) {
+			if c.Traceparent != "" {
+				d.attempts = append(d.attempts, []any{a.Method, a.Path, a.Retries, a.Status, a.Err != nil})
+			}
+		},
 	})
 	return err
 }

@@ -1,8 +1,9 @@
-import { millis, percentEncode } from "../encoding.js";
+import { millis, percentEncode, PRINTABLE } from "../encoding.js";
 import { asDunlinError, invalid } from "../errors.js";
 import type { Level, LevelOptions } from "../types.js";
 import type { Estimate, Hello } from "./clock.js";
-import type { Scope } from "./link.js";
+import { pinned, type Scope } from "./link.js";
+import { KEYSPACE_ID, type Pin } from "./pin.js";
 import type { Response } from "./response.js";
 import { Attempts, backoff, Failure } from "./retry.js";
 import type { Request } from "./transport.js";
@@ -16,17 +17,17 @@ type Reader<T> = (response: Response) => T | Promise<T>;
 
 /** One deadline, and the attempts that are made within it. */
 export class Call {
+  readonly scope: Scope & { pin: Pin };
   readonly timeout: number;
   readonly signal?: AbortSignal;
   readonly level?: Level;
   /** The time of the next attempt. */
   attemptMillis: number;
   deadline: number;
+  #failures = 0;
 
-  constructor(
-    readonly scope: Scope,
-    options: LevelOptions,
-  ) {
+  constructor(scope: Scope, options: LevelOptions) {
+    this.scope = pinned(scope);
     if (typeof options !== "object") throw invalid("pass options as an object, such as { level }");
     this.timeout = millis("timeout", options.timeout ?? scope.link.settings.timeout);
     this.signal = options.signal;
@@ -91,30 +92,48 @@ export class Call {
     read: Reader<T>,
     time = Math.min(this.attemptMillis, this.left()),
   ): Promise<T> {
-    const { link, session } = this.scope;
+    const { link, keyspace, session, pin } = this.scope;
     const interruption = link.interruption(this.signal);
     if (interruption) throw interruption;
     const query = { ...request.query, timeout: `${Math.ceil(time) || 1}ms` };
     const headers = { ...request.headers };
     if (link.settings.token) headers.authorization = `Bearer ${link.settings.token}`;
     if (session && /^\/v1\/(kv|maps|sets)\//.test(request.path)) headers[SESSION] = session.token;
+    if (!request.path.startsWith("/v1/hello/")) {
+      pin.requests++;
+      if (pin.id) headers[KEYSPACE_ID] = pin.id;
+    }
+    const traceparent = link.settings.traceparent?.();
+    if (traceparent && PRINTABLE.test(traceparent)) headers.traceparent = traceparent;
     // The node's own timeout error says more than ours, so give it time to arrive.
     const wait = time + Math.min(20 + time / 4, 250);
     const started = performance.now();
-    let response;
+    const retries = this.#failures;
+    let response, failure;
     try {
       response = await link.transport.send(node, { ...request, query, headers }, wait, this.signal);
-      link.clock.observe(this.scope.keyspace, Number(response.header("dunlin-clock")));
+      link.clock.observe(keyspace, Number(response.header("dunlin-clock")));
+      const keyspaceId = response.header(KEYSPACE_ID);
+      if (keyspaceId) link.keyspaceIds.set(keyspace, keyspaceId);
+      pin.id ??= keyspaceId;
       if (session) session.token = response.header(SESSION) ?? session.token;
       if (response.status >= 300) throw await response.failure();
       return await read(response);
     } catch (error) {
       response?.close();
+      this.#failures++;
+      failure = asDunlinError(error);
       if (error instanceof Failure && error.row.avoid && !this.signal?.aborted) link.avoid(node);
       if (performance.now() - started >= time * 0.9) {
         this.attemptMillis = Math.min(time * 2, MAX_ATTEMPT_MILLIS);
       }
-      throw error;
+      if (!(error instanceof Failure && error.row.keyspaceChanged)) throw error;
+      link.clock.forget(keyspace);
+      throw pin.release() ? error.startingOver() : error;
+    } finally {
+      const { method, path } = request;
+      const [status, millis] = [response?.status, performance.now() - started];
+      link.report({ url: node.origin, method, path, retries, status, millis, error: failure });
     }
   }
 
@@ -137,8 +156,10 @@ export class Call {
 
   /** Returns the estimate for a write's id. A lost `hello` puts no write in doubt. */
   async estimate(node: URL): Promise<Estimate> {
-    const { link, keyspace, session } = this.scope;
+    const { link, keyspace, session, pin } = this.scope;
     const known = session?.needsHello ? undefined : link.clock.estimate(keyspace);
+    // A write needs its pin at once, since its response may get lost.
+    if (known) pin.id ??= link.keyspaceIds.get(keyspace);
     try {
       return known ?? (await this.hello(node));
     } catch (error) {

@@ -63,7 +63,11 @@ export class IdClock {
 
   /** Discards the estimate if a write's error code blames it. */
   noteError(keyspace: string, code: string): void {
-    if (code === "CLOCK_SKEW" || code === "OP_EXPIRED") this.#estimates.delete(keyspace);
+    if (code === "CLOCK_SKEW" || code === "OP_EXPIRED") this.forget(keyspace);
+  }
+
+  forget(keyspace: string): void {
+    this.#estimates.delete(keyspace);
   }
 
   generate({ keyspace, offset, basis }: Estimate): WriteId {

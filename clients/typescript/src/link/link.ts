@@ -1,17 +1,19 @@
 import { randomInt } from "node:crypto";
 import { cancelled, DunlinError } from "../errors.js";
+import { warnOnce } from "../options.js";
+import type { Attempt } from "../types.js";
 import { IdClock } from "./clock.js";
+import { Pin } from "./pin.js";
 import type { Settings } from "./settings.js";
 import { Transport } from "./transport.js";
 import { Semaphore } from "./waiting.js";
 
-/** Keeps a large `Promise.all` below a node's connection limit. */
-const MAX_CALLS = 128;
-
 /** The state that all keyspaces and sessions of a client share. */
 export class Link {
   readonly clock = new IdClock();
-  readonly slots = new Semaphore(MAX_CALLS);
+  /** The id that each keyspace name had in the latest response. */
+  readonly keyspaceIds = new Map<string, string>();
+  readonly slots: Semaphore;
   readonly transport: Transport;
   /** Releases locks and ends watches when the client closes. */
   readonly cleanups = new Set<() => unknown>();
@@ -19,6 +21,7 @@ export class Link {
   #isClosed = false;
 
   constructor(readonly settings: Settings) {
+    this.slots = new Semaphore(settings.maxCalls);
     this.transport = new Transport(settings.tls);
     this.#preferred = randomInt(settings.urls.length);
   }
@@ -33,6 +36,15 @@ export class Link {
   avoid(node: URL): void {
     const { urls } = this.settings;
     if (urls[this.#preferred] === node) this.#preferred = (this.#preferred + 1) % urls.length;
+  }
+
+  /** Runs the user's hook, whose error must not change the result of a write. */
+  report(attempt: Attempt): void {
+    try {
+      this.settings.onAttempt?.(attempt);
+    } catch (error) {
+      warnOnce(`\`onAttempt\` has thrown ${error instanceof Error ? error.name : "a value"}`);
+    }
   }
 
   /** Returns the error of a call that must not continue. */
@@ -55,6 +67,12 @@ export interface Scope {
   session?: SessionState;
   /** The map or set whose items are the keys. */
   collection?: { kind: "map" | "set"; name: Buffer };
+  pin?: Pin;
+}
+
+/** Returns the scope of one call, whose requests all go to the same keyspace. */
+export function pinned(scope: Scope): Scope & { pin: Pin } {
+  return { ...scope, pin: scope.pin ?? new Pin() };
 }
 
 export interface SessionState {

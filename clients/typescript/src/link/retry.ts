@@ -11,6 +11,7 @@ export interface Problem {
   in_doubt?: boolean;
   settled?: boolean;
   retry?: string;
+  keyspace_changed?: boolean;
   failed?: { index: number; current?: JsonEntry }[];
 }
 
@@ -25,6 +26,8 @@ interface Row {
   hopeless?: boolean;
   /** Whether other calls should leave this node too. */
   avoid?: boolean;
+  /** Whether the name means another keyspace than the call's, and the request had no effect. */
+  keyspaceChanged?: boolean;
 }
 
 const TRANSPORT = {
@@ -59,6 +62,11 @@ export class Failure extends DunlinError {
     return new Failure(this.code, this.message, { ...this.#row, doubt: undefined }, this);
   }
 
+  /** Returns this failure for a call that follows its keyspace's name, with new ids. */
+  startingOver(): Failure {
+    return new Failure(this.code, this.message, { ...this.#row, next: "new" }, this);
+  }
+
   static transport(kind: keyof typeof TRANSPORT, origin: string, cause: Error): Failure {
     const advice = kind === "tls" ? "the URL, `ca` and `cert`" : "the URL, and that the node is up";
     const reason = cause.message.trim() || "cannot connect";
@@ -72,7 +80,8 @@ export class Failure extends DunlinError {
     return new Failure(code, message, isAmbiguous(status) ? TRANSPORT.lost : { next: "fail" });
   }
 
-  static problem({ status, code, detail, in_doubt, settled, retry, failed }: Problem): Failure {
+  static problem(problem: Problem): Failure {
+    const { status, code, detail, in_doubt, settled, retry, failed } = problem;
     if (code === "INVALID_ARGUMENT" && in_doubt === undefined) {
       const message = `this client needs Dunlin 0.1.2 or later: upgrade the node (${detail})`;
       const row: Row = { next: "same", fromNode: true, hopeless: true, avoid: true };
@@ -84,6 +93,7 @@ export class Failure extends DunlinError {
       fromNode: true,
       hopeless: code === "UNAVAILABLE",
       avoid: status >= 500,
+      keyspaceChanged: problem.keyspace_changed && !in_doubt,
     });
     if (Array.isArray(failed)) {
       failure.failedItems = failed.map((it) => it.index);

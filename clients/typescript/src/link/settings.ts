@@ -3,16 +3,19 @@ import { readFileSync } from "node:fs";
 import { createSecureContext, type SecureContext } from "node:tls";
 import { millis, PRINTABLE } from "../encoding.js";
 import { DunlinError } from "../errors.js";
+import { warnOfOthers } from "../options.js";
 import type { Bytes, ClientOptions } from "../types.js";
 
-export interface Settings {
+export interface Settings extends Pick<ClientOptions, "onAttempt" | "traceparent"> {
   urls: URL[];
   keyspace: string;
   timeout: number;
+  maxCalls: number;
   token?: string;
   tls?: SecureContext;
 }
 
+const NAMES = "urls keyspace timeout token ca cert key maxCalls onAttempt traceparent";
 const misconfigured = (message: string) => new DunlinError("INVALID_CONFIG", message);
 const variable = (name: string) =>
   process.env[name]?.trim().replace(/^["']|["']$/g, "") || undefined;
@@ -21,6 +24,15 @@ const variable = (name: string) =>
 export function settingsOf(options: ClientOptions): Settings {
   if (typeof options !== "object" || options instanceof URL || options instanceof Array) {
     throw misconfigured("pass the addresses as `new Client({ urls })`");
+  }
+  warnOfOthers("Client", options, NAMES);
+  // The default keeps a large `Promise.all` below a node's connection limit.
+  const { maxCalls = 128, onAttempt, traceparent } = options;
+  if (!Number.isInteger(maxCalls) || maxCalls < 1) {
+    throw misconfigured(`\`maxCalls\` must be an integer of 1 or more, not ${maxCalls}`);
+  }
+  for (const [name, hook] of Object.entries({ onAttempt, traceparent })) {
+    if (hook && typeof hook !== "function") throw misconfigured(`\`${name}\` must be a function`);
   }
   const given = options.urls ?? variable("DUNLIN_URL") ?? [];
   const urls = (typeof given === "string" ? (given.match(/[^\s,]+/g) ?? []) : given).map(baseUrl);
@@ -34,6 +46,9 @@ export function settingsOf(options: ClientOptions): Settings {
   return {
     urls,
     token,
+    maxCalls,
+    onAttempt,
+    traceparent,
     keyspace: options.keyspace ?? variable("DUNLIN_KEYSPACE") ?? "default",
     timeout: millis("timeout", options.timeout ?? 10_000),
     tls: urls.some((url) => url.protocol === "https:") ? tlsOf(options) : undefined,

@@ -27,15 +27,9 @@ export function postJson(path: string, json: string, query?: Query): Request {
 
 /** Sends single requests. `fetch` would normalize `..` in keys, and decompress stored values. */
 export class Transport {
-  readonly #plain: http.Agent;
-  readonly #secure: https.Agent;
+  readonly #agents = new Map<URL, http.Agent>();
 
-  constructor(secureContext?: SecureContext) {
-    // Idle connections close before the usual idle timeouts of proxies.
-    const options = { keepAlive: true, timeout: 30_000 };
-    this.#plain = new http.Agent(options);
-    this.#secure = new https.Agent({ ...options, secureContext });
-  }
+  constructor(private readonly secureContext?: SecureContext) {}
 
   /** Resolves once the headers arrive. `timeout` restarts whenever an upload makes progress. */
   send(node: URL, request: Request, timeout: number, signal?: AbortSignal): Promise<Response> {
@@ -43,7 +37,7 @@ export class Transport {
     const isTls = node.protocol === "https:";
     const prefix = node.pathname.replace(/\/+$/, "");
     const path = `${prefix}${request.path}?${formEncode(Object.entries(query))}`;
-    const agent = isTls ? this.#secure : this.#plain;
+    const agent = this.#agent(node);
     const outgoing = (isTls ? https : http).request(node, {
       method,
       path,
@@ -87,6 +81,7 @@ export class Transport {
         // In TLS 1.3, a node rejects a certificate after the client has finished its handshake.
         const isRejected = TLS_REJECTED.test(code) || (!isConnected && /EPROTO|SSL/.test(code));
         const kind = isRejected ? "tls" : isSent ? "lost" : "unsent";
+        if (error instanceof Silence) discardIdle(agent);
         reject(Failure.transport(kind, node.origin, error));
       };
       const start = () => {
@@ -120,9 +115,24 @@ export class Transport {
   }
 
   close(): void {
-    this.#plain.destroy();
-    this.#secure.destroy();
+    for (const agent of this.#agents.values()) agent.destroy();
   }
+
+  #agent(node: URL): http.Agent {
+    let agent = this.#agents.get(node);
+    if (!agent) {
+      // Idle connections close before the usual idle timeouts of proxies.
+      const options = { keepAlive: true, timeout: 30_000, secureContext: this.secureContext };
+      agent = node.protocol === "https:" ? new https.Agent(options) : new http.Agent(options);
+      this.#agents.set(node, agent);
+    }
+    return agent;
+  }
+}
+
+/** A balancer that has forgotten one connection has probably forgotten them all. */
+function discardIdle(agent: http.Agent): void {
+  for (const socket of Object.values(agent.freeSockets).flat()) socket?.destroy();
 }
 
 async function* slices(body: Buffer | AsyncIterable<Buffer>): AsyncGenerator<Buffer> {

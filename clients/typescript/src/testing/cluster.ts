@@ -1,12 +1,11 @@
 import { spawn } from "node:child_process";
-import { randomInt } from "node:crypto";
 import { once } from "node:events";
 import { mkdtemp } from "node:fs/promises";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { createInterface } from "node:readline";
 import { Client } from "../client.js";
-import { DunlinError, hasCode } from "../errors.js";
+import { DunlinError } from "../errors.js";
 import type { ClientOptions } from "../types.js";
 import { Faults, resultOf, TIMEOUT_MILLIS } from "./faults.js";
 
@@ -42,22 +41,10 @@ export class Cluster {
   ) {}
 
   /** Starts a cluster, and waits until it accepts writes. */
-  static async start(options: ClusterOptions = {}): Promise<Cluster> {
-    for (let attempt = 1; ; attempt++) {
-      try {
-        return await Cluster.#launch(options);
-      } catch (error) {
-        if (!hasCode(error, "ADDRESS_IN_USE") || attempt === 10) throw error;
-      }
-    }
-  }
-
-  static async #launch({ nodes = 3, regions = [], program }: ClusterOptions): Promise<Cluster> {
+  static async start({ nodes = 3, regions = [], program }: ClusterOptions = {}): Promise<Cluster> {
     program ??= process.env.DUNLIN_PROGRAM || "dunlin";
     const folder = await mkdtemp(join(tmpdir(), "dunlin-test-"));
-    const command = [program, "dev", "--chaos", "--json", `--nodes=${nodes}`];
-    // Below the ephemeral range, so that a killed node's ports stay free.
-    command.push(`--port=${randomInt(20_000, 32_000)}`);
+    const command = [program, "dev", "--chaos", "--json", "--port=auto", `--nodes=${nodes}`];
     if (regions.length > 0) command.push(`--regions=${regions.join()}`);
     const inherited = Object.entries(process.env).filter(([name]) => !/^DUNLIN_(?!LOG)/.test(name));
     // With the user's own folders, `dunlin dev` would become their default cluster.

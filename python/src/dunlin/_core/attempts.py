@@ -8,6 +8,7 @@ from contextlib import suppress
 from dataclasses import replace
 
 from ..errors import DunlinError, OutcomeUnknown, error_in, error_of
+from ..results import Attempt
 from . import attributes, forms, queueing
 from .clock import Estimate
 from .io import Broken, Message, NotSent, Rejected, Untrusted, Unusable
@@ -52,6 +53,7 @@ class Attempts:
         # The failed TLS handshakes, by node.
         self._refusals: dict[int, DunlinError] = {}
         self._has_answer = False
+        self._status: int | None = None
         self.renew()
         self._lacks_place = queued is not None and queued.has_timed_out
         if queued is not None:
@@ -215,7 +217,28 @@ class Attempts:
         if not self._failures:
             # An earlier request may have left a silent node meanwhile.
             self._node = link.node
-        url = link.urls[self._node]
+        if not link.hooks.on_attempt:
+            return await self._try(request, first)
+        began, self._status, error = link.io.now(), None, None
+        try:
+            return await self._try(request, first)
+        except AttemptFailed as failed:
+            error = failed.error
+            raise
+        finally:
+            attempt = Attempt(
+                url=link.urls[self._node],
+                method=request.method,
+                path=request.path,
+                retries=self._failures,
+                status=self._status,
+                seconds=link.io.now() - began,
+                error=error,
+            )
+            link.hooks.report(attempt)
+
+    async def _try(self, request: Request, first: Trial | None) -> Answer:
+        link, url = self._link, self._link.urls[self._node]
         began, patience = link.io.now(), min(self._patience, self._left, _LONGEST_ATTEMPT)
         # A write without an id cannot be repeated, so it waits for as long as it may.
         limit = min(self._left, _LONGEST_ATTEMPT) if first and first.lacks_id else patience
@@ -267,6 +290,7 @@ class Attempts:
                 query.append(f"write_id={write_id.text}")
             query.append(f"elapsed_millis={elapsed}")
         headers = self._link.headers | request.headers
+        self._link.hooks.trace(headers)
         if plain := request.attribute_headers:
             headers |= attributes.through_proxies(plain) if self._link.is_current else plain
         if op_id is not None:
@@ -293,7 +317,7 @@ class Attempts:
 
     async def _exchange(self, request: Request, message: Message) -> Answer:
         stream = await self._link.io.send(message)
-        self._has_answer = True
+        self._has_answer, self._status = True, stream.status
         self._link.is_mocked &= stream.is_mock and "dunlin-clock" not in stream.headers
         self._link.clock.observe(request.pin.name, stream.headers.get("dunlin-clock"))
         if request.is_default_write and (level := stream.headers.get("dunlin-write-level")):

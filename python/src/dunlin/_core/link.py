@@ -14,6 +14,7 @@ from typing import Any, Protocol
 from ..errors import error_of
 from . import forms
 from .clock import Clock
+from .hooks import Hooks
 from .io import Broken, Io, Message, NotSent, Source, Stream
 from .pin import HEADER, Pin
 from .session import Session
@@ -118,7 +119,7 @@ class Link:
         self.headers = {"user-agent": "dunlin-python", "accept-encoding": "identity"}
         if token is not None:
             self.headers["authorization"] = f"Bearer {token}"
-        self.clock = Clock(io.now)
+        self.clock, self.hooks = Clock(io.now), Hooks()
         self._overridden: dict[str, object] = {}
         self.is_mocked = io.is_mock
         """Whether no response so far came from a real node. A mock may expect no `hello`."""

@@ -23,8 +23,6 @@ from .common import LIMITS, Driver, HttpxStream, httpx_request, translated
 
 T = TypeVar("T")
 
-# Further calls of an event loop wait. Each has a connection, and a node takes 512 from one address.
-_CALLS_IN_FLIGHT = 32
 # Seconds between the attempts to lock a mutex that another event loop holds.
 _MUTEX_POLL = 0.002
 
@@ -164,13 +162,13 @@ class _Loop:
     wrong moment. So each request borrows a pool for itself, which is closed unless all goes well.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, max_calls: int) -> None:
         self._tls: ssl.SSLContext | None = None
         self._open: dict[httpx.AsyncBaseTransport, ssl.SSLContext] = {}
         self._idle: list[httpx.AsyncBaseTransport] = []
         self._closer: AsyncGenerator[None, None] | None = None
         self.direct = Idle[AsyncConnection]()
-        self.places = asyncio.Semaphore(_CALLS_IN_FLIGHT)
+        self.places = asyncio.Semaphore(max_calls)
         # The loop keeps only weak references to its tasks.
         self._tasks: set[asyncio.Task[Any]] = set()
         self._finishing: set[asyncio.Task[Any]] = set()
@@ -183,14 +181,21 @@ class _Loop:
     async def borrow(self, tls: ssl.SSLContext) -> httpx.AsyncBaseTransport:
         if tls is not self._tls:
             self._tls = tls
-            while self._idle:
-                self.give_back(self._idle.pop(), False)
+            self._discard_transports()
         if self._idle:
             return self._idle.pop()
         await self.close_at_shutdown()
         transport = httpx.AsyncHTTPTransport(verify=tls, limits=LIMITS)
         self._open[transport] = tls
         return transport
+
+    def discard_idle(self) -> None:
+        self.direct.discard()
+        self._discard_transports()
+
+    def _discard_transports(self) -> None:
+        while self._idle:
+            self.give_back(self._idle.pop(), False)
 
     def give_back(self, transport: httpx.AsyncBaseTransport, is_sound: bool) -> None:
         if transport not in self._open:
@@ -246,11 +251,13 @@ async def _close_at_shutdown(
 class AsyncIo(Driver):
     """Runs on the event loop of its caller, which may be another one for each call."""
 
-    def __init__(self, tls: Tls, transport: httpx.AsyncBaseTransport | None) -> None:
+    def __init__(
+        self, tls: Tls, transport: httpx.AsyncBaseTransport | None, max_calls: int
+    ) -> None:
         self._tls, self._is_direct = tls, transport is None
         self.is_mock = isinstance(transport, httpx.MockTransport)
         self._given = None if transport is None else Given(transport, httpx.AsyncHTTPTransport)
-        self._loop = _PerLoop(_Loop)
+        self._loop = _PerLoop(partial(_Loop, max_calls))
 
     def owner(self) -> Owner:
         return _async_owner()
@@ -258,6 +265,9 @@ class AsyncIo(Driver):
     def places(self) -> asyncio.Semaphore:
         """Returns the semaphore that counts the calls in flight."""
         return self._loop.get().places
+
+    def _discard_idle(self) -> None:
+        self._loop.get().discard_idle()
 
     async def _send_directly(self, request: bytes, message: Message) -> Stream:
         loop, tls, response = self._loop.get(), self._tls.current(), None

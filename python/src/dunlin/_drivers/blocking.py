@@ -167,6 +167,10 @@ class BlockingIo(Driver):
             self._own.set(pool := _Pool(tls))
         return pool
 
+    def _discard_idle(self) -> None:
+        self._pool().direct.discard()
+        self._own.set(_Pool(self._tls.current()))
+
     async def _send_directly(self, request: bytes, message: Message) -> Stream:
         pool, base, response = self._pool(), message.base, None
         used = pool.direct.take(base, pool.tls) or Connection(message, pool.tls, pool.connector)

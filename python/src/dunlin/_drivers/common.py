@@ -14,7 +14,7 @@ import httpx
 
 from .._core import process
 from .._core.io import Broken, Message, NotSent, Rejected, Stream, Untrusted
-from .._direct import IDLE_SECONDS, MAX_IDLE, encode
+from .._direct import IDLE_SECONDS, MAX_IDLE, TIMED_OUT, encode
 from .._tls import Tls
 
 # Each watch has a connection, so the pool must not make requests wait for one.
@@ -47,7 +47,7 @@ def translated() -> Iterator[None]:
     except (httpx.ConnectError, httpx.ConnectTimeout, httpx.PoolTimeout) as error:
         raise NotSent(str(error) or "the connection timed out") from None
     except httpx.TimeoutException:
-        raise Broken("the request timed out") from None
+        raise Broken(TIMED_OUT) from None
     except (httpx.TransportError, ssl.SSLError) as error:
         raise Broken(str(error) or "the connection broke") from None
 
@@ -105,7 +105,13 @@ class Driver(ABC):
                 return await self._send_directly(request, message)
             return await self._send_by_httpx(message)
         except (NotSent, Broken) as error:
+            if str(error) == TIMED_OUT and self._is_direct:
+                # A balancer that has forgotten one connection has probably forgotten them all.
+                self._discard_idle()
             raise _diagnosed(error, self._tls) from None
+
+    @abstractmethod
+    def _discard_idle(self) -> None: ...
 
     @abstractmethod
     async def _send_directly(self, request: bytes, message: Message) -> Stream: ...

@@ -94,6 +94,9 @@ final class Batch {
     } catch (Failure failure) {
       boolean inDoubt = call.judge(failure).inDoubt;
       pending.forEach(it -> it.inDoubt |= it.op.isWrite() && inDoubt);
+      if (failure.next == Failure.Next.NEW_ID && pending.stream().noneMatch(it -> it.inDoubt)) {
+        pending.forEach(it -> it.id = null);
+      }
       throw failure;
     }
     if (pending.isEmpty()) {

@@ -1,5 +1,7 @@
 package dunlin;
 
+import static java.util.concurrent.TimeUnit.MILLISECONDS;
+
 /** Runs attempts at one node after another, under one deadline. */
 final class Call {
   /** One try at the call's current node. */
@@ -17,24 +19,51 @@ final class Call {
   private String writeId;
   private long generatedAt;
   private Request latest;
+  private int failures;
+  private boolean isExempt;
 
   Call(Scope scope) {
-    this.scope = scope;
+    this.scope = scope.pinned();
     transport = scope.transport();
     retry = new Retry(transport.nodes.size(), scope.timeoutMillis());
     deadline = Time.now() + scope.timeoutMillis();
   }
 
+  /** Lets the call run beyond the client's limit. */
+  Call exempt() {
+    isExempt = true;
+    return this;
+  }
+
   <T> T run(Attempt<T> attempt) {
     Session session = scope.session();
     if (session == null) {
-      return repeat(attempt);
+      return admit(attempt);
     }
     session.enter(remaining());
     try {
-      return repeat(attempt);
+      return admit(attempt);
     } finally {
       session.leave();
+    }
+  }
+
+  private <T> T admit(Attempt<T> attempt) {
+    if (isExempt) {
+      return repeat(attempt);
+    }
+    try {
+      long wait = remaining() - Retry.reserveMillis(scope.timeoutMillis());
+      if (!transport.slots.tryAcquire(wait, MILLISECONDS)) {
+        throw Failure.crowded().toException(false);
+      }
+    } catch (InterruptedException e) {
+      throw Failure.cancelled().toException(false);
+    }
+    try {
+      return repeat(attempt);
+    } finally {
+      transport.slots.release();
     }
   }
 
@@ -47,6 +76,7 @@ final class Call {
         return attempt.run(this);
       } catch (Failure failure) {
         judge(failure);
+        failures++;
         Retry.Step step = retry.after(failure, Time.now() - start);
         long backoff = step == Retry.Step.BACK_OFF ? Time.backoff(passes++) : 0;
         Time.sleep(Math.min(backoff, remaining()));
@@ -103,22 +133,48 @@ final class Call {
     long grace = Math.min(GRACE_MILLIS, left / 10);
     long timeout = Math.min(share, left - grace);
     request.param("timeout", timeout + "ms");
-    Response response =
-        transport.send(transport.nodes.get(node), request, timeout + grace + request.holdMillis);
+    if (!request.path.startsWith("/v1/hello/")) {
+      request.headers.compute(Pin.HEADER, (name, old) -> scope.pin().use());
+    }
+    transport.hooks.trace(request);
+    String url = transport.nodes.get(node);
+    long start = System.nanoTime();
+    Response response = null;
+    Failure failed = null;
     try {
-      if (response.has("dunlin-clock")) {
-        transport.clock.observe(scope.keyspace(), response.number("dunlin-clock"));
-      }
-      if (session != null) {
-        response.headers.firstValue(Session.HEADER).ifPresent(session::advance);
-      }
+      response = transport.send(url, request, timeout + grace + request.holdMillis);
+      observe(response, session);
       if (response.status / 100 != 2) {
         throw response.failure();
       }
       return response;
     } catch (Failure failure) {
-      response.close();
+      failed = failure;
+      if (response != null) {
+        response.close();
+      }
+      if (failure.keyspaceChanged) {
+        transport.clock.forget(scope.keyspace());
+        failure.next = scope.pin().release() ? Failure.Next.NEW_ID : failure.next;
+      }
       throw failure;
+    } finally {
+      int status = response == null ? 0 : response.status;
+      long nanos = System.nanoTime() - start;
+      transport.hooks.report(new HttpAttempt(url, request, failures, status, nanos, failed));
+    }
+  }
+
+  private void observe(Response response, Session session) throws Failure {
+    if (response.has("dunlin-clock")) {
+      transport.clock.observe(scope.keyspace(), response.number("dunlin-clock"));
+    }
+    if (response.has(Pin.HEADER)) {
+      transport.keyspaceIds.put(scope.keyspace(), response.header(Pin.HEADER));
+      scope.pin().offer(response.header(Pin.HEADER));
+    }
+    if (session != null) {
+      response.headers.firstValue(Session.HEADER).ifPresent(session::advance);
     }
   }
 
@@ -133,7 +189,12 @@ final class Call {
 
   IdClock.Estimate estimate() throws Failure {
     var estimate = transport.clock.estimate(scope.keyspace());
-    return estimate.isPresent() && !needsHello() ? estimate.get() : hello();
+    if (estimate.isEmpty() || needsHello()) {
+      return hello();
+    }
+    // A write needs its pin at once, since its response may get lost.
+    scope.pin().offer(transport.keyspaceIds.get(scope.keyspace()));
+    return estimate.get();
   }
 
   private boolean needsHello() {

@@ -1,5 +1,6 @@
 package dunlin;
 
+import java.net.ProxySelector;
 import java.net.URI;
 import java.net.URISyntaxException;
 import java.nio.file.Path;
@@ -7,6 +8,8 @@ import java.time.Duration;
 import java.util.List;
 import java.util.Objects;
 import java.util.Optional;
+import java.util.function.Consumer;
+import java.util.function.Supplier;
 import javax.net.ssl.SSLContext;
 
 /** A client of one cluster. Share it between threads. It connects on its first call. */
@@ -41,6 +44,10 @@ public final class Dunlin extends Keyspace implements AutoCloseable {
     private Path certificate;
     private Path key;
     private SSLContext tls;
+    private ProxySelector proxy;
+    private int maxCalls = 256;
+    private Consumer<HttpAttempt> onAttempt;
+    private Supplier<String> traceparent;
 
     private Builder() {}
 
@@ -87,6 +94,36 @@ public final class Dunlin extends Keyspace implements AutoCloseable {
       return this;
     }
 
+    /** Chooses the HTTP proxy. Default: the JVM's, such as from {@code -Dhttp.proxyHost}. */
+    public Builder proxy(ProxySelector proxy) {
+      this.proxy = proxy;
+      return this;
+    }
+
+    /**
+     * Limits the calls that run at once, and so the connections. Further calls wait within their
+     * timeout. Watches, locks and streams do not count. Default: 256.
+     */
+    public Builder maxCalls(int count) {
+      if (count < 1) {
+        throw DunlinException.invalid("maxCalls must be at least 1, but is " + count);
+      }
+      maxCalls = count;
+      return this;
+    }
+
+    /** Calls this after each request, on the call's thread, for logs and metrics. */
+    public Builder onAttempt(Consumer<HttpAttempt> hook) {
+      onAttempt = hook;
+      return this;
+    }
+
+    /** Sends the W3C trace context that this returns with each request, unless it is null. */
+    public Builder traceparent(Supplier<String> current) {
+      traceparent = current;
+      return this;
+    }
+
     /** Checks the settings, and returns the client. */
     public Dunlin build() {
       List<String> nodes =
@@ -97,8 +134,9 @@ public final class Dunlin extends Keyspace implements AutoCloseable {
       }
       String bearer = token == null ? null : Request.checkToken("the token", token.strip());
       boolean hasFiles = tls == null && (ca != null || certificate != null);
+      var connections = new Connections(hasFiles ? Tls.context(ca, certificate, key) : tls, proxy);
       var transport =
-          new Transport(nodes, bearer, hasFiles ? Tls.context(ca, certificate, key) : tls);
+          new Transport(nodes, bearer, connections, maxCalls, new Hooks(onAttempt, traceparent));
       return new Dunlin(new Scope(transport, keyspace, null, timeoutMillis, null));
     }
 

@@ -25,7 +25,7 @@ final class Failure extends Exception {
   }
 
   final String code;
-  final Next next;
+  Next next;
 
   /** The request may have taken effect. {@link Call#judge} clears this unless it sent a write. */
   boolean inDoubt;
@@ -34,6 +34,9 @@ final class Failure extends Exception {
   boolean settled;
 
   boolean responded;
+
+  /** The name means another keyspace than the call's, and the request had no effect. */
+  boolean keyspaceChanged;
 
   private int[] failedItems = {};
   private final transient Map<Integer, Current> currentValues = new HashMap<>();
@@ -117,6 +120,7 @@ final class Failure extends Exception {
                 "VERSION_MISMATCH", "upgrade the node to 0.1.2 or later", Next.SAME_ID, null)
             : new Failure(code, json.text("detail"), next, null);
     failure.inDoubt = json.flag("in_doubt");
+    failure.keyspaceChanged = json.flag("keyspace_changed") && !failure.inDoubt;
     failure.settled = json.flag("settled");
     if (json.has("failed")) {
       var failed = json.list("failed");
@@ -142,6 +146,18 @@ final class Failure extends Exception {
     var failure = new Failure("CANCELLED", "the thread was interrupted", Next.FAIL, null);
     failure.inDoubt = true;
     return failure;
+  }
+
+  static Failure closed() {
+    var failure = new Failure("CANCELLED", "the client is closed", Next.FAIL, null);
+    failure.inDoubt = true;
+    return failure;
+  }
+
+  /** Reports a call that has waited too long for its turn. */
+  static Failure crowded() {
+    String detail = "the call timed out behind earlier ones: use batch, or raise maxCalls";
+    return new Failure("OVERLOADED", detail, Next.FAIL, null);
   }
 
   /** Returns whether a write is in doubt after this attempt. */

@@ -64,8 +64,12 @@ final class IdClock {
 
   synchronized void onError(String keyspace, String code) {
     if (code.equals("CLOCK_SKEW") || code.equals("OP_EXPIRED")) {
-      estimates.remove(keyspace);
+      forget(keyspace);
     }
+  }
+
+  synchronized void forget(String keyspace) {
+    estimates.remove(keyspace);
   }
 
   synchronized String next(Estimate estimate) {

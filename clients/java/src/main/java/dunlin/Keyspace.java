@@ -48,6 +48,11 @@ public sealed class Keyspace permits Dunlin {
         new Scope(scope.transport(), scope.keyspace(), level, scope.timeoutMillis(), session));
   }
 
+  /** Returns the calls for single keys in a form that does not block. */
+  public AsyncKeyspace async() {
+    return new AsyncKeyspace(scope);
+  }
+
   /** Reads a value into memory. Returns nothing if the key has none. */
   public Optional<Entry> get(Bytes key) {
     return Reads.get(scope, key);
@@ -132,7 +137,7 @@ public sealed class Keyspace permits Dunlin {
    * failures are results, so check them. Each request of a split batch gets the whole timeout.
    */
   public List<Result> batch(List<Op> items) {
-    return Batch.run(scope, List.copyOf(items));
+    return Batch.run(scope.pinned(), List.copyOf(items));
   }
 
   /**

@@ -1,5 +1,7 @@
 package dunlin;
 
+import static java.util.concurrent.TimeUnit.MILLISECONDS;
+
 import java.time.Duration;
 import java.util.Optional;
 import java.util.concurrent.CompletableFuture;
@@ -8,23 +10,25 @@ import java.util.concurrent.atomic.AtomicBoolean;
 /** A held lock, which a background thread renews. It is not reentrant, and a loss is final. */
 public final class Lock implements AutoCloseable {
   private final Claim claim;
-  private final Thread renewer = new Thread(this::keep, "dunlin-lock");
+  private final Thread renewer = Threads.create("dunlin-lock", this::keep);
   private final CompletableFuture<DunlinException> lost = new CompletableFuture<>();
   private final AtomicBoolean closed = new AtomicBoolean();
   private long validUntil;
+  private volatile DunlinException cause;
 
   private Lock(Claim claim) {
     this.claim = claim;
     validUntil = claim.validUntil();
     claim.scope.transport().register(this, this::close);
-    renewer.setDaemon(true);
     renewer.start();
+    watchLease();
   }
 
   static Optional<Lock> acquire(Scope scope, String name, Duration lease, Duration wait) {
     long deadline = Time.now() + Time.millis("the wait", wait);
+    Scope pinned = scope.pinned();
     do {
-      var claim = new Claim(scope, name, Time.positiveMillis("the lease", lease));
+      var claim = new Claim(pinned, name, Time.positiveMillis("the lease", lease));
       if (claim.acquire(deadline)) {
         return Optional.of(new Lock(claim));
       }
@@ -61,7 +65,6 @@ public final class Lock implements AutoCloseable {
   }
 
   private void keep() {
-    DunlinException cause = null;
     while (true) {
       Time.sleep(validUntil - claim.leaseMillis * 2 / 3 - Time.now());
       try {
@@ -74,6 +77,21 @@ public final class Lock implements AutoCloseable {
         Time.sleep(Math.min(claim.leaseMillis / 20, validUntil - Time.now()));
       }
     }
+    lose();
+  }
+
+  /** Reports the loss when the lease ends, whatever blocks a renewal. */
+  private synchronized void watchLease() {
+    if (isHeld()) {
+      CompletableFuture.delayedExecutor(validUntil - Time.now(), MILLISECONDS, Runnable::run)
+          .execute(this::watchLease);
+    } else if (!closed.get() && !lost.isDone()) {
+      // The user's callbacks must not block the JVM's timer.
+      Threads.start("dunlin-lock", this::lose);
+    }
+  }
+
+  private void lose() {
     if (!closed.get()) {
       lost.complete(
           new DunlinException("LOCK_LOST", "the lock is lost: stop, and acquire it again", cause));

@@ -37,16 +37,17 @@ public abstract sealed class MergingCollection permits MergingMap, MergingSet {
 
   /** Removes the versions that it lists, and returns their number. Repeat it after an error. */
   public long delete() {
-    var pages = new Pages(view.scope, Scan.all().keysOnly(), true);
+    Scope scope = view.scope.pinned();
+    var pages = new Pages(scope, Scan.all().keysOnly(), true);
     List<Op> items = new ArrayList<>();
     long count = 0;
     while (pages.tryAdvance(
         it -> items.add(Op.delete(it.key(), new Option("seen_version", it.version()))))) {
       if (++count % Pages.MAX_KEYS == 0) {
-        flush(items);
+        flush(scope, items);
       }
     }
-    flush(items);
+    flush(scope, items);
     return count;
   }
 
@@ -60,11 +61,11 @@ public abstract sealed class MergingCollection permits MergingMap, MergingSet {
     return view.watch(watched);
   }
 
-  private void flush(List<Op> items) {
+  private static void flush(Scope scope, List<Op> items) {
     List<Result> results = new ArrayList<>();
     List<Op> refused = new ArrayList<>();
     var sent = items.iterator();
-    for (Result result : view.batch(items)) {
+    for (Result result : Batch.run(scope, items)) {
       Bytes key = sent.next().key;
       if (result instanceof Result.Failed failed && lacksSeenVersions(failed.error())) {
         refused.add(Op.delete(key));
@@ -72,7 +73,7 @@ public abstract sealed class MergingCollection permits MergingMap, MergingSet {
         results.add(result);
       }
     }
-    results.addAll(view.batch(refused));
+    results.addAll(Batch.run(scope, refused));
     results.stream()
         .filter(it -> it instanceof Result.Failed failed && failed.error().inDoubt())
         .forEach(Result::orThrow);

@@ -23,7 +23,7 @@ final class Pages extends Spliterators.AbstractSpliterator<Entry> {
 
   Pages(Scope scope, Scan scan, boolean forDelete) {
     super(Long.MAX_VALUE, ORDERED | NONNULL);
-    this.scope = scope;
+    this.scope = scope.pinned();
     this.scan = scan;
     this.forDelete = forDelete;
   }

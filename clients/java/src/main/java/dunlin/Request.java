@@ -17,6 +17,7 @@ final class Request {
   static final int SMALL_BYTES = 256 << 10;
 
   final String method;
+  final String path;
   final Map<String, String> headers = new HashMap<>();
   byte[] body = Bytes.EMPTY.array;
 
@@ -35,7 +36,6 @@ final class Request {
   /** How long the node may hold the request beyond its timeout. */
   long holdMillis;
 
-  private final String path;
   private final Map<String, String> query = new LinkedHashMap<>();
 
   Request(String method, String path) {

@@ -22,7 +22,7 @@ final class Retry {
 
   Retry(int nodes, long timeoutMillis) {
     this.nodes = nodes;
-    reserveMillis = Math.min(timeoutMillis / 20, 100);
+    reserveMillis = reserveMillis(timeoutMillis);
     attemptMillis = Math.max(1, Math.min(timeoutMillis / 5, 2000));
   }
 
@@ -56,6 +56,11 @@ final class Retry {
   /** A retry without time to finish would only turn a definite error into doubt. */
   boolean hasTime(long remainingMillis) {
     return remainingMillis > (inDoubt ? 0 : reserveMillis);
+  }
+
+  /** Returns the end of a call's time, in which no attempt begins unless a write is in doubt. */
+  static long reserveMillis(long timeoutMillis) {
+    return Math.min(timeoutMillis / 20, 100);
   }
 
   Failure reported() {

@@ -1,13 +1,14 @@
 package dunlin;
 
-/** The settings of a call. {@code level}, {@code session} and {@code collection} may be null. */
+/** The settings of a call. The level, session, collection and pin may be null. */
 record Scope(
     Transport transport,
     String keyspace,
     String level,
     long timeoutMillis,
     Session session,
-    Collection collection) {
+    Collection collection,
+    Pin pin) {
   /** The map or set whose items are the keys. */
   record Collection(String kind, Bytes name) {
     Collection {
@@ -24,24 +25,31 @@ record Scope(
   }
 
   Scope(Transport transport, String keyspace, String level, long timeoutMillis, Session session) {
-    this(transport, keyspace, level, timeoutMillis, session, null);
+    this(transport, keyspace, level, timeoutMillis, session, null, null);
   }
 
   Scope within(Collection inner) {
-    return new Scope(transport, keyspace, level, timeoutMillis, session, inner);
+    return new Scope(transport, keyspace, level, timeoutMillis, session, inner, pin);
   }
 
   Scope withLevel(String name) {
-    return new Scope(transport, keyspace, name, timeoutMillis, session, collection);
+    return new Scope(transport, keyspace, name, timeoutMillis, session, collection, pin);
   }
 
   Scope withTimeout(long millis) {
-    return new Scope(transport, keyspace, level, Math.max(1, millis), session, collection);
+    return new Scope(transport, keyspace, level, Math.max(1, millis), session, collection, pin);
   }
 
-  /** Drops the level and the session, which locks and watches do not take. */
+  /** Returns the scope of one lock or watch, which takes no level or session. */
   Scope bare() {
-    return new Scope(transport, keyspace, null, timeoutMillis, null, collection);
+    return new Scope(transport, keyspace, null, timeoutMillis, null, collection, pin).pinned();
+  }
+
+  /** Returns the scope of one call, whose requests all go to the same keyspace. */
+  Scope pinned() {
+    return pin != null
+        ? this
+        : new Scope(transport, keyspace, level, timeoutMillis, session, collection, new Pin());
   }
 
   String path(String route) {
@@ -57,5 +65,10 @@ record Scope(
 
   <T> T call(Call.Attempt<T> attempt) {
     return new Call(this).run(attempt);
+  }
+
+  /** Runs a call that does not count towards the client's limit. */
+  <T> T callExempt(Call.Attempt<T> attempt) {
+    return new Call(this).exempt().run(attempt);
   }
 }

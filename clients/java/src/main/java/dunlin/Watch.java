@@ -18,7 +18,7 @@ public final class Watch implements AutoCloseable {
   private static final long ASK_ALL_MILLIS = 2000;
 
   private final Scope scope;
-  private final Thread reader = new Thread(this::follow, "dunlin-watch");
+  private final Thread reader = Threads.create("dunlin-watch", this::follow);
   private final Semaphore capacity = new Semaphore(READ_AHEAD);
 
   /** An empty element marks the end. */
@@ -35,7 +35,6 @@ public final class Watch implements AutoCloseable {
     position = watched;
     connect();
     scope.transport().register(this, this::close);
-    reader.setDaemon(true);
     reader.start();
   }
 
@@ -78,7 +77,7 @@ public final class Watch implements AutoCloseable {
   }
 
   private void connect() {
-    call = new Call(scope);
+    call = new Call(scope).exempt();
     response =
         call.run(
             attempt -> {

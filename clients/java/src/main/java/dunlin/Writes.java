@@ -41,7 +41,7 @@ final class Writes {
   private static String sendOnce(Scope scope, Op op, InputStream source) {
     Request request = put(scope, "POST", op);
     request.source = source;
-    return scope.call(
+    return scope.callExempt(
         call -> {
           call.hello();
           try {

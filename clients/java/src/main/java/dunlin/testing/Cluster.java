@@ -9,7 +9,6 @@ import com.google.gson.JsonParseException;
 import com.google.gson.JsonParser;
 import dunlin.Dunlin;
 import java.io.IOException;
-import java.net.BindException;
 import java.net.URI;
 import java.net.http.HttpClient;
 import java.net.http.HttpRequest;
@@ -23,7 +22,6 @@ import java.util.List;
 import java.util.Map;
 import java.util.concurrent.ExecutionException;
 import java.util.concurrent.FutureTask;
-import java.util.concurrent.ThreadLocalRandom;
 import java.util.concurrent.TimeoutException;
 
 /**
@@ -54,25 +52,11 @@ public final class Cluster implements AutoCloseable {
 
   /** Starts three nodes, and waits until they are ready. Options go to {@code dunlin dev}. */
   public static Cluster start(String... options) throws IOException, InterruptedException {
-    for (int attempt = 1; ; attempt++) {
-      try {
-        return launch(options);
-      } catch (BindException e) {
-        if (attempt == 10) {
-          throw e;
-        }
-      }
-    }
-  }
-
-  private static Cluster launch(String... options) throws IOException, InterruptedException {
-    // With `--port auto`, clusters that start together race for the same ports.
-    String port = Integer.toString(ThreadLocalRandom.current().nextInt(20_000, 32_000));
     String program = System.getenv().getOrDefault("DUNLIN_PROGRAM", "dunlin");
     String folder = Files.createTempDirectory("dunlin-test-").toString();
     Path log = Path.of(folder, "dev.log");
     var builder = new ProcessBuilder("/bin/sh", "-c", GUARD, folder, program, "dev", "--chaos");
-    builder.command().addAll(List.of("--json", "--port", port, "--data", folder + "/cluster"));
+    builder.command().addAll(List.of("--json", "--port", "auto", "--data", folder + "/cluster"));
     builder.command().addAll(List.of(options));
     builder.environment().keySet().removeIf(name -> name.startsWith("DUNLIN_"));
     // Otherwise this cluster would become the default of the user's command line.
@@ -88,10 +72,7 @@ public final class Cluster implements AutoCloseable {
             "cannot run dunlin: set DUNLIN_PROGRAM, or put it on PATH. " + Files.readString(log));
       }
       if (!(JsonParser.parseString(line) instanceof JsonObject ready) || !ready.has("chaos")) {
-        String message = "dunlin dev failed: " + line;
-        throw line.contains("ADDRESS_IN_USE")
-            ? new BindException(message)
-            : new IOException(message);
+        throw new IOException("dunlin dev failed: " + line);
       }
       cluster = new Cluster(guard, ready);
       return cluster;

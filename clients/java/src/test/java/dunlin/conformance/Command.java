@@ -13,14 +13,17 @@ import dunlin.Watched;
 import java.nio.file.Path;
 import java.time.Duration;
 import java.util.Base64;
+import java.util.List;
 import java.util.Map;
 import java.util.Objects;
+import java.util.concurrent.CopyOnWriteArrayList;
 import java.util.concurrent.atomic.AtomicBoolean;
 import java.util.stream.Collectors;
 import java.util.stream.Stream;
 
 /** One command of clients/conformance/README.md, in the client's types. */
 record Command(JsonObject json) {
+  static final List<Object> ATTEMPTS = new CopyOnWriteArrayList<>();
   static final AtomicBoolean SUPERSEDED = new AtomicBoolean();
 
   boolean has(String name) {
@@ -67,6 +70,18 @@ record Command(JsonObject json) {
     }
     if (has("cert")) {
       builder.certificate(Path.of(text("cert")), Path.of(text("cert_key")));
+    }
+    if (has("max_calls")) {
+      builder.maxCalls(json.get("max_calls").getAsInt());
+    }
+    ATTEMPTS.clear();
+    if (has("traceparent")) {
+      builder.traceparent(() -> text("traceparent"));
+      builder.onAttempt(
+          it ->
+              ATTEMPTS.add(
+                  List.of(
+                      it.method(), it.path(), it.retries(), it.status(), it.error().isPresent())));
     }
     return builder.build();
   }

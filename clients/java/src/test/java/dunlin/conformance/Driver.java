@@ -163,6 +163,7 @@ public final class Driver {
         yield lock.map(Lock::token).orElse(null);
       }
       case "held" -> ((Lock) handles.get(command.text("name"))).isHeld();
+      case "attempts" -> Command.ATTEMPTS;
       case "superseded" -> Command.SUPERSEDED.getAndSet(false);
       case "parallel" -> {
         List<Object> answers = new ArrayList<>();

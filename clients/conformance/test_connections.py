@@ -1,0 +1,54 @@
+"""Pools of connections, and the hooks around each request."""
+
+import time
+
+from dunlin.testing import Faults
+
+from driver import Driver, command, ok
+from proxy import Proxy
+
+TRACEPARENT = "00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-01"
+
+
+def burst(db: Driver, proxy: Proxy, calls: int) -> None:
+    """Runs reads that are slow enough to overlap."""
+    proxy.intercept = lambda _: time.sleep(0.2)
+    answers = db("parallel", items=[command("get", key="k")] * calls)
+    assert [ok(it) for it in answers] == [None] * calls
+    proxy.intercept = lambda _: None
+
+
+def test_silently_dropped_connections_cost_one_timeout(db: Driver, proxy: Proxy) -> None:
+    db.connect(urls=proxy.urls[:1])
+    burst(db, proxy, 16)
+    assert proxy.connections > 4
+    proxy.forget_connections()
+    proxy.requests.clear()
+    assert [db("incr", key="n", by="1") for _ in range(3)] == ["1", "2", "3"]
+    assert sum(it.status is None for it in proxy.requests) == 1
+
+
+def test_calls_beyond_the_limit_wait(db: Driver, proxy: Proxy) -> None:
+    db.connect(urls=proxy.urls[:1], max_calls=3, timeout=30_000)
+    burst(db, proxy, 15)
+    # A call may begin just before another one's connection is back in the pool.
+    assert proxy.connections <= 6
+
+
+def test_a_lock_is_renewed_while_all_calls_wait(db: Driver, proxy: Proxy) -> None:
+    db.connect(max_calls=1, timeout=30_000)
+    assert db("lock", name="job", lease=3000, wait=0)
+    proxy.intercept = lambda it: time.sleep(1 if it.target.partition("?")[0][-5:] == "/slow" else 0)
+    assert [ok(it) for it in db("parallel", items=[command("get", key="slow")] * 5)] == [None] * 5
+    assert db("held", name="job") is True
+
+
+def test_hooks_see_each_attempt(db: Driver, proxy: Proxy, faults: Faults) -> None:
+    db.connect(traceparent=TRACEPARENT)
+    with faults.lose_reply(only="writes", count=1):
+        db("incr", key="k", by="1")
+    assert {it.headers["traceparent"] for it in proxy.requests} == {TRACEPARENT}
+    seen = db("attempts")
+    sent = [[it.method, it.target.partition("?")[0]] for it in proxy.requests]
+    assert [it[:2] for it in seen] == sent
+    assert [it[2:] for it in seen if it[0] == "POST"] == [[0, 0, True], [1, 200, False]]

@@ -1,0 +1,57 @@
+package dunlin;
+
+import java.net.ProxySelector;
+import java.net.http.HttpClient;
+import javax.net.ssl.SSLContext;
+
+/** The JDK's client. It cannot discard its idle connections, so it is replaced instead. */
+final class Connections {
+  /** A replaced client keeps its thread until garbage collection, so few may be created. */
+  private static final long DISCARD_INTERVAL_MILLIS = 10_000;
+
+  private final HttpClient.Builder builder = HttpClient.newBuilder();
+  private volatile HttpClient http;
+  private long nextDiscard = Time.now();
+
+  Connections(SSLContext tls, ProxySelector proxy) {
+    // No callback blocks, so a thread pool would only add context switches.
+    builder.version(HttpClient.Version.HTTP_1_1).executor(Runnable::run);
+    if (tls != null) {
+      builder.sslContext(tls);
+    }
+    if (proxy != null) {
+      builder.proxy(proxy);
+    }
+    http = builder.build();
+  }
+
+  /** Returns null once closed. */
+  HttpClient current() {
+    return http;
+  }
+
+  /** Stops using a client's connections. They serve its requests, until garbage collection. */
+  synchronized void discard(HttpClient client) {
+    if (http == client && Time.now() >= nextDiscard) {
+      nextDiscard = Time.now() + DISCARD_INTERVAL_MILLIS;
+      http = builder.build();
+    }
+  }
+
+  synchronized void close() {
+    Object client = http;
+    http = null;
+    // Before Java 21, only garbage collection closes a client. Closing waits for its requests.
+    if (client instanceof AutoCloseable closeable) {
+      Threads.start(
+          "dunlin-close",
+          () -> {
+            try {
+              closeable.close();
+            } catch (Exception e) {
+              System.getLogger("dunlin").log(System.Logger.Level.DEBUG, "cannot close", e);
+            }
+          });
+    }
+  }
+}
