@@ -112,16 +112,26 @@ async def _scan(db: AsyncClient, command: Fields) -> list[Fields]:
     return [_entry(entry) async for entry in db.scan(**options)]
 
 
-async def _download(db: AsyncClient, key: bytes) -> Fields | None:
-    digest, length = hashlib.sha256(), 0
+async def _listing(db: AsyncClient, prefix: bytes) -> list[Fields]:
+    synced, keys = asyncio.Event(), []
+    async with db.watch(prefix=prefix, initial=True, on_synced=synced.set) as watch:
+        while not synced.is_set():
+            if (event := await watch.poll(0.1)) and event.kind == "put":
+                keys.append({"key": _base64(event.key)})
+    return keys
+
+
+async def _download(db: AsyncClient, key: bytes, offset: int = 0, length: int = 0) -> Fields | None:
+    digest, size = hashlib.sha256(), 0
     try:
         async with db.open(key) as reader:
-            async for part in reader:
-                digest.update(part)
-                length += len(part)
+            await reader.seek(offset)
+            async for whole in reader:
+                digest.update(part := whole[: length - size if length else None])
+                size += len(part)
     except dunlin.NotFound:
         return None
-    return {"len": length, "sha256": digest.hexdigest()}
+    return {"len": size, "sha256": digest.hexdigest()}
 
 
 class Interpreter:
@@ -133,6 +143,7 @@ class Interpreter:
         self._watches: dict[str, AsyncWatch] = {}
         self._locks: dict[str, AsyncLock] = {}
         self._superseded: list[str] = []
+        self._error: DunlinError | None = None
 
     async def answer(self, command: Fields) -> Fields:
         run = self._connect if command["op"] == "connect" else self._run
@@ -140,6 +151,7 @@ class Interpreter:
             async with asyncio.timeout(command.get("cancel_after")):
                 return {"ok": await run(command)}
         except DunlinError as error:
+            self._error = error
             return _failure(error)
         except TimeoutError:
             # `CancelledError` has no fields. The client documents any cancelled write as in doubt.
@@ -188,7 +200,12 @@ class Interpreter:
             case "upload":
                 return await db.put_file(source=command["path"], **arguments)
             case "download":
-                return await _download(db, command["key"])
+                return await _download(db, **arguments)
+            case "listing":
+                return await _listing(db, command["prefix"])
+            case "settle":
+                assert isinstance(self._error, dunlin.OutcomeUnknown)
+                return await db.settle(self._error)
             case "attempts":
                 return [
                     [it.method, it.path, it.retries, it.status or 0, it.error is not None]

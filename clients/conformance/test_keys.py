@@ -169,3 +169,10 @@ def test_concurrent_calls_each_apply_once(db: Driver) -> None:
     assert len(set(sums)) == len(sums) > 0
     assert db("get", key="sum")["value"] == b"20"
     assert bytes(sorted(db("get", key="log")["value"])) == b"abcde"
+
+
+def test_a_fenced_put_must_sort_after_the_value(db: Driver, keyspace: Keyspace) -> None:
+    db("put", key="k", value="b", if_after=True)
+    assert db.refusal("put", key="k", value="a", if_after=True) == "PRECONDITION_FAILED"
+    db("put", key="k", value="c", if_after=True)
+    assert keyspace.contents() == {b"k": b"c"}

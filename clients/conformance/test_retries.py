@@ -205,3 +205,30 @@ def test_redirects_are_not_followed(db: Driver, proxy: Proxy) -> None:
     proxy.intercept = lambda _: response(307, f"Location: {proxy.urls[0]}/elsewhere")
     db.refusal("get", key="k")
     assert len(proxy.requests) == 1
+
+
+@pytest.mark.parametrize("op", ["incr", "transact", "put"])
+@pytest.mark.parametrize("fault", ["lose_reply", "cut"])
+def test_a_write_in_doubt_is_settled(
+    db: Driver, keyspace: Keyspace, faults: Faults, op: str, fault: str
+) -> None:
+    fields = {"key": "k", **({"value": "1"} if op == "put" else {"by": "1"})}
+    fields = {"items": [command("incr", **fields)]} if op == "transact" else fields
+    with getattr(faults, fault)(only="writes"):
+        assert db.is_in_doubt(db.ask(op, **fields, timeout=1000))
+    with faults.cut():
+        assert db.is_in_doubt(db.ask("settle", timeout=500))
+    version = db("settle")
+    assert version or fault == "cut"
+    assert db("settle") == version
+    assert keyspace.contents() == ({b"k": b"1"} if version else {})
+
+
+def test_a_write_whose_condition_has_failed_is_settled(
+    db: Driver, keyspace: Keyspace, faults: Faults
+) -> None:
+    db("put", key="k", value="taken")
+    with faults.lose_reply(only="writes"):
+        assert db.is_in_doubt(db.ask("put", key="k", value="v", if_absent=True, timeout=1000))
+    assert db("settle") is None
+    assert keyspace.contents() == {b"k": b"taken"}

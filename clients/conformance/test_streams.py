@@ -117,3 +117,13 @@ def test_a_huge_value_streams_in_bounded_memory(
         db("upload", key="k", path=path)
         assert db("download", key="k") == expected
         assert db.peak_rss_bytes() < 200_000_000
+
+
+def test_a_range_is_read_alone(db: Driver) -> None:
+    value = bytes(range(251)) * 2000
+    db("put", key="k", value=value)
+    for offset, length in (0, 1), (262_000, 1000), (len(value) - 5, 100), (7, None):
+        part = value[offset:][:length]
+        expected = {"len": len(part), "sha256": hashlib.sha256(part).hexdigest()}
+        assert db("download", key="k", offset=offset, length=length) == expected
+    assert db("download", key="missing", offset=1, length=1) is None

@@ -6,7 +6,7 @@ import httpx
 import pytest
 from dunlin.testing import Cluster, Faults
 
-from driver import Driver
+from driver import Driver, command
 from keyspace import Keyspace
 from proxy import Proxy, Request, problem, response
 from waiting import wait_until
@@ -153,3 +153,10 @@ def test_waiting_for_a_change_can_be_cancelled(db: Driver) -> None:
 
 def test_a_watch_of_an_unknown_keyspace_fails(db: Driver) -> None:
     assert db.refusal("watch", name="w", key="k", keyspace="missing") == "UNKNOWN_KEYSPACE"
+
+
+@pytest.mark.parametrize("count", [0, 1500])
+def test_the_end_of_the_initial_listing_is_reported(db: Driver, count: int) -> None:
+    keys = {b"k%d" % it for it in range(count)}
+    db("batch", items=[command("put", key=it, value="v") for it in keys], level="all")
+    assert {it["key"] for it in db("listing", prefix="k")} == keys

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"time"
 )
 
 // An Error is the failure of a call. [errors.Is] matches two Errors by their code.
@@ -24,6 +25,7 @@ type Error struct {
 	CurrentValues map[int]Current
 
 	wrapped error
+	settle  func(ctx context.Context, timeout time.Duration) (Version, error)
 }
 
 // Current is the value that has made a condition of a transaction fail.

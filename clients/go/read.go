@@ -22,7 +22,7 @@ func (k *call) get(key string) (entry Entry, attributes url.Values, err error) {
 		return Entry{}, nil, err
 	}
 	err = k.run(func(k *call) *failure {
-		d, f := k.open(key)
+		d, f := k.open(key, "")
 		if f != nil {
 			return f
 		}
@@ -53,11 +53,32 @@ type Download struct {
 // Download streams a value, or returns [ErrNotFound]. The caller must close the result. ctx also
 // covers reading it.
 func (c *Client) Download(ctx context.Context, key string) (d *Download, err error) {
+	return c.download(ctx, key, "")
+}
+
+// DownloadRange is [Client.Download] for up to length bytes, or with 0 for the rest of the value.
+// offset must lie within the value. [Download.Size] is that of the part.
+func (c *Client) DownloadRange(ctx context.Context, key string, offset, length int64) (
+	*Download, error,
+) {
+	switch {
+	case offset < 0 || length < 0:
+		return nil, ErrInvalidArgument.with("the offset and the length must not be negative")
+	case length > 0:
+		last := min(offset, maxValueBytes) + min(length, maxValueBytes) - 1
+		return c.download(ctx, key, "bytes="+decimal(offset)+"-"+decimal(max(last, offset)))
+	case offset > 0:
+		return c.download(ctx, key, "bytes="+decimal(offset)+"-")
+	}
+	return c.Download(ctx, key)
+}
+
+func (c *Client) download(ctx context.Context, key, part string) (d *Download, err error) {
 	if err := checkKey(key); err != nil {
 		return nil, err
 	}
 	err = c.begin(ctx).run(func(k *call) (f *failure) {
-		if d, f = k.open(key); f == nil {
+		if d, f = k.open(key, part); f == nil {
 			d.res.watchdog.restart(c.timeout)
 		}
 		return f
@@ -84,9 +105,14 @@ func (d *Download) Close() error {
 	return nil
 }
 
-func (k *call) open(key string) (d *Download, f *failure) {
-	r := k.client.kvRequest(http.MethodGet, "/"+escape(key))
+func (k *call) open(key, part string) (d *Download, f *failure) {
+	r, status := k.client.kvRequest(http.MethodGet, "/"+escape(key)), http.StatusOK
+	if part != "" {
+		r.header.Set("Range", part)
+		status = http.StatusPartialContent
+	}
 	res, f := k.send(r)
+	r.header.Del("Range")
 	if f != nil {
 		return nil, f
 	}
@@ -99,7 +125,7 @@ func (k *call) open(key string) (d *Download, f *failure) {
 	attributes, err := attributesIn(res.Header)
 	// Without a length or chunks, truncation would go unnoticed.
 	framed := res.ContentLength >= 0 || len(res.TransferEncoding) > 0
-	if f != nil || err != nil || !framed || res.StatusCode != http.StatusOK {
+	if f != nil || err != nil || !framed || res.StatusCode != status {
 		return nil, res.foreign()
 	}
 	if res.Header.Get("X-Dunlin-Attrs-Omitted") != "" {

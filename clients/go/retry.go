@@ -91,7 +91,7 @@ func (r *retries) next(f *failure, nodes int) step {
 func (r *retries) result(interruption *Error) *Error {
 	switch {
 	case r.inDoubt:
-		cause := cmp.Or(interruption, r.last.err)
+		cause := cmp.Or(interruption, cmp.Or(r.last, &failure{err: ErrReadTimeout}).err)
 		err := ErrInDoubt.with("the write may have been applied, so a new call could apply it twice. "+
 			"Last error (%s): %s", cause.Code, cause.Detail)
 		err.InDoubt, err.Cause, err.wrapped = true, cause, cause.wrapped

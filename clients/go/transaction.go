@@ -148,7 +148,13 @@ func (c *Client) transact(ctx context.Context, ops []Op) (results []transactionR
 		return f
 	}
 	if writes {
-		err = k.write(r, func() *failure { return send(k) })
+		err = k.write(r, func() (highest Version, f *failure) {
+			f = send(k)
+			for _, result := range results {
+				highest = max(highest, result.Version)
+			}
+			return highest, f
+		})
 	} else {
 		err = k.run(send)
 	}

@@ -21,6 +21,8 @@ type WatchOptions struct {
 	KeysOnly bool
 	// Resume is the Token of an earlier watch.
 	Resume string
+	// Synced delivers a ChangeSynced after the live keys that follow a reset.
+	Synced bool
 }
 
 // A ChangeType says what a [Change] means.
@@ -31,9 +33,11 @@ const (
 	ChangePut    ChangeType = "put"
 	ChangeDelete ChangeType = "delete"
 	ChangeReset  ChangeType = "reset"
+	ChangeSynced ChangeType = "synced"
 )
 
-// A Change is a key's current state. A delete has only Key and Version, and a reset has no Entry.
+// A Change is a key's current state. A delete has only Key and Version, and a reset or
+// synced has no Entry.
 type Change struct {
 	Type ChangeType
 	Entry
@@ -49,6 +53,8 @@ type Watch struct {
 	deliveries chan delivery
 	token      atomic.Value
 	err        error // set before deliveries is closed
+
+	wantsSynced, isListing bool
 }
 
 // A delivery advances the token, and may carry a change.
@@ -75,6 +81,7 @@ func (c *Client) Watch(ctx context.Context, options WatchOptions) (*Watch, error
 	r.set("heartbeat", millis(heartbeat))
 	r.set("require_quorum", "true")
 	w := &Watch{client: c.sessionless(), request: r, deliveries: make(chan delivery)}
+	w.wantsSynced = options.Synced
 	w.ctx, w.cancel = c.bind(context.WithoutCancel(ctx))
 
 	// The stream must outlive ctx.
@@ -190,6 +197,9 @@ func (w *Watch) deliver(stream *eventStream) *failure {
 			}
 		case kind == ChangePut || kind == ChangeDelete || kind == ChangeReset:
 			change = Change{kind, e.data.entry()}
+			w.isListing = w.isListing || kind == ChangeReset
+		case kind == "progress" && w.isListing && w.wantsSynced:
+			change.Type, w.isListing = ChangeSynced, false
 		case e.id == "":
 			continue
 		}

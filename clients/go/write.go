@@ -3,9 +3,11 @@ package dunlin
 import (
 	"bytes"
 	"context"
+	"errors"
 	"fmt"
 	"maps"
 	"net/http"
+	"sync"
 	"time"
 )
 
@@ -115,9 +117,9 @@ func (k *call) writeJSON(op Op) Result {
 	r := k.client.kvRequest(http.MethodPost, ":"+op.verb)
 	r.setJSON(op.item().encode())
 	var reply wireEntry
-	err := k.write(r, func() (f *failure) {
+	err := k.write(r, func() (_ Version, f *failure) {
 		reply, _, f = fetch[wireEntry](k, r, maxReplyBytes)
-		return f
+		return reply.Version, f
 	})
 	if err != nil {
 		return Result{Err: err}
@@ -132,17 +134,18 @@ func (k *call) writeRaw(op Op) (version Version, err error) {
 	}
 	// The transport may still read the body after a failure, when the caller reuses its slice.
 	r.body = bytes.Clone(op.value)
-	err = k.write(r, func() (f *failure) {
+	err = k.write(r, func() (_ Version, f *failure) {
 		version, f = k.sendRaw(r, op)
-		return f
+		return version, f
 	})
 	return version, err
 }
 
 // write retries a request under a write id.
-func (k *call) write(r *request, send func() *failure) error {
+func (k *call) write(r *request, send func() (Version, *failure)) error {
 	r.writes = true
-	return k.run(func(k *call) *failure {
+	var version Version
+	attempt := func(k *call) (f *failure) {
 		if k.id.text == "" {
 			e, f := k.estimate()
 			if f != nil {
@@ -152,8 +155,47 @@ func (k *call) write(r *request, send func() *failure) error {
 		}
 		r.set("write_id", k.id.text)
 		r.set("elapsed_millis", decimal(time.Since(k.id.created).Milliseconds()))
-		return send()
-	})
+		version, f = send()
+		return f
+	}
+	err := k.run(attempt)
+	var doubt *Error
+	if !errors.As(err, &doubt) || !doubt.InDoubt {
+		return err
+	}
+	var mu sync.Mutex
+	doubt.settle = func(ctx context.Context, timeout time.Duration) (Version, error) {
+		mu.Lock()
+		defer mu.Unlock()
+		if k.retries.inDoubt {
+			next := k.client.WithTimeout(timeout).begin(ctx)
+			next.id, next.retries.inDoubt = k.id, true
+			if *k = *next; k.run(attempt) == nil {
+				k.retries.inDoubt = false
+			} else {
+				version = ""
+			}
+		}
+		if k.retries.inDoubt {
+			return "", doubt
+		}
+		return version, nil
+	}
+	return doubt
+}
+
+// Settle resolves a single write or a transaction that is in doubt, by sending it again under its
+// id. It returns the version, or "" if the write never takes effect. Call it within two minutes. If
+// the outcome stays unknown, it returns the error again.
+func (c *Client) Settle(ctx context.Context, err error) (Version, error) {
+	var doubt *Error
+	switch {
+	case !errors.As(err, &doubt) || !doubt.InDoubt:
+		return "", ErrInvalidArgument.with("Settle takes the error of a write that is in doubt")
+	case doubt.settle == nil:
+		return "", err
+	}
+	return doubt.settle(ctx, c.timeout)
 }
 
 // rawRequest returns a put whose body is the value.

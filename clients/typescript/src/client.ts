@@ -9,7 +9,7 @@ import { Semaphore } from "./link/waiting.js";
 import { acquire, type Lock, type LockOptions } from "./lock.js";
 import { Mutation } from "./mutation.js";
 import { CALL, LEVEL, warnOfOthers } from "./options.js";
-import { download, get, type Download } from "./read.js";
+import { download, get, type Download, type DownloadOptions } from "./read.js";
 import { scan, type ScanOptions } from "./scan.js";
 import { transact, updateMany } from "./transaction.js";
 import type {
@@ -36,7 +36,7 @@ import type {
 import { update, type UpdateOptions, type Updater } from "./update.js";
 import { upload } from "./upload.js";
 import { Watch, type WatchOptions } from "./watch.js";
-import { write } from "./write.js";
+import { settle, write } from "./write.js";
 
 /** The calls on one keyspace. They may run concurrently, and apply each write at most once. */
 export class Keyspace {
@@ -150,6 +150,16 @@ export class Keyspace {
     return updateMany(pinned(this.#scope), keys.map(keyBytes), change, options);
   }
 
+  /**
+   * Resolves a single write or a transaction that is in doubt, by sending it again under its id.
+   * Returns its version, or `null` if it never takes effect. Call it within two minutes. If the
+   * outcome stays unknown, it rejects with an error in doubt.
+   */
+  async settle(error: unknown, options: CallOptions = {}): Promise<string | null> {
+    warnOfOthers("settle", options, CALL);
+    return settle(error, options);
+  }
+
   /** Yields entries in key order, and fetches pages as needed. A scan is not a snapshot. */
   scan(options: ScanOptions = {}): AsyncGenerator<Entry, void> {
     warnOfOthers("scan", options, `${LEVEL} prefix start end limit reverse keysOnly`);
@@ -168,16 +178,16 @@ export class Keyspace {
     return report(await upload(this.#scope, key, source, options), options).version;
   }
 
-  /** Opens a value as a stream, or returns `null` if the key has no value. */
-  async download(key: Bytes, options: LevelOptions = {}): Promise<Download | null> {
-    warnOfOthers("download", options, LEVEL);
+  /** Opens a value or a part of it as a stream, or returns `null` if the key has no value. */
+  async download(key: Bytes, options: DownloadOptions = {}): Promise<Download | null> {
+    warnOfOthers("download", options, `${LEVEL} offset length`);
     const checked = keyBytes(key);
-    return Call.run(this.#scope, options, (call) => download(call, checked));
+    return Call.run(this.#scope, options, (call) => download(call, checked, options));
   }
 
   /** Watches a key or a prefix. Resolves once the watch covers all later writes. */
   watch(options: WatchOptions): Promise<Watch> {
-    warnOfOthers("watch", options, `${CALL} key prefix initial keysOnly resume`);
+    warnOfOthers("watch", options, `${CALL} key prefix initial keysOnly resume onSynced`);
     return Watch.start(pinned(this.#scope), options);
   }
 

@@ -3,7 +3,7 @@ export { Client, type Keyspace, type Session } from "./client.js";
 export type { ItemOptions, MergingMap, MergingSet } from "./collections.js";
 export { DunlinError, hasCode, type Current } from "./errors.js";
 export type { Lock, LockOptions } from "./lock.js";
-export type { Download } from "./read.js";
+export type { Download, DownloadOptions } from "./read.js";
 export type { ScanOptions } from "./scan.js";
 export type {
   ManyUpdater,

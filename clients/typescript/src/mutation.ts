@@ -19,7 +19,7 @@ import type { AppendOptions, Bytes, IncrOptions, PutOptions, Write } from "./typ
 type AnyOptions = PutOptions & IncrOptions & AppendOptions & { by?: bigint | number };
 
 const OPTIONS: Record<Write["op"], string[]> = {
-  put: ["value", "ttl", "attributes"],
+  put: ["value", "ttl", "attributes", "ifAfter"],
   delete: [],
   incr: ["by", "min", "max", "ttl", "ttlIfNew"],
   append: ["value", "maxLen", "ttl", "ttlIfNew"],
@@ -66,12 +66,15 @@ export class Mutation {
         ifValue === undefined ? undefined : bytes("ifValue", ifValue).toString("base64"),
       if_absent: options.ifAbsent,
       if_present: options.ifPresent,
+      if_after: options.ifAfter,
     };
     if (!this.fitsJson && this.op === "append") {
       throw new DunlinError("VALUE_TOO_LARGE", "`append` is limited to 256 KiB: use `update`");
     }
-    if (!this.fitsJson && ifValue !== undefined) {
-      throw invalid("`ifValue` excludes attributes and values above 256 KiB: use `ifVersion`");
+    if (!this.fitsJson && (ifValue !== undefined || options.ifAfter)) {
+      throw invalid(
+        "`ifValue` and `ifAfter` exclude attributes and values above 256 KiB: use `ifVersion`",
+      );
     }
   }
 
@@ -100,7 +103,7 @@ export class Mutation {
   request(call: Call, extra?: Query): Request {
     const { ttl, if_version, if_value_base64, if_absent, if_present } = this.#fields;
     const query = { ...extra, consistency: call.level };
-    if (this.op !== "put" || if_value_base64 !== undefined) {
+    if (this.op !== "put" || if_value_base64 !== undefined || this.#fields.if_after) {
       return postJson(`${call.path("kv")}:${this.op}`, this.json(), query);
     }
     const headers: Record<string, string> = {};

@@ -1,15 +1,23 @@
 import { Readable } from "node:stream";
 import type { Pairs } from "./encoding.js";
-import { hasCode } from "./errors.js";
+import { hasCode, invalid } from "./errors.js";
 import type { Call } from "./link/call.js";
 import type { Response } from "./link/response.js";
 import { Failure } from "./link/retry.js";
-import type { Entry, Metadata } from "./types.js";
+import type { Entry, LevelOptions, Metadata } from "./types.js";
 
 /** A value that is being downloaded. */
 export interface Download extends Metadata {
   /** The stored bytes. It fails if the transfer breaks off. Consume or destroy it. */
   body: Readable;
+}
+
+/** Which part of a value to download. `size` is then that part's. */
+export interface DownloadOptions extends LevelOptions {
+  /** It must lie within the value. Default: 0. */
+  offset?: number;
+  /** The maximum number of bytes, at least 1. Default: the rest. */
+  length?: number;
 }
 
 const MAX_VALUE_BYTES = 2 ** 31;
@@ -21,14 +29,30 @@ export async function get(call: Call, key: Buffer): Promise<Entry | null> {
 
 /** Also returns the attributes as they are stored, with their order and repeated names. */
 export function getExact(call: Call, key: Buffer): Promise<{ entry: Entry; pairs: Pairs } | null> {
-  return find(call, key, async (response, metadata, pairs) => ({
+  return find(call, key, undefined, async (response, metadata, pairs) => ({
     entry: { ...metadata, value: await response.body(metadata.size) },
     pairs,
   }));
 }
 
-export function download(call: Call, key: Buffer): Promise<Download | null> {
-  return find(call, key, (response, metadata) => {
+function rangeOf({ offset = 0, length }: DownloadOptions): Record<string, string> | undefined {
+  const isValid = Number.isSafeInteger(offset) && Number.isSafeInteger(length ?? 1);
+  if (!isValid || offset < 0 || (length ?? 1) < 1) {
+    throw invalid("`offset` must be an integer of 0 or more, and `length` one of 1 or more");
+  }
+  if (offset === 0 && length === undefined) return undefined;
+  return { range: `bytes=${offset}-${length ? offset + length - 1 : ""}` };
+}
+
+export function download(
+  call: Call,
+  key: Buffer,
+  options: DownloadOptions,
+): Promise<Download | null> {
+  const range = rangeOf(options);
+  return find(call, key, range, (response, metadata) => {
+    // A proxy may ignore the range.
+    if (range && response.status !== 206) throw response.foreign();
     const { link } = call.scope;
     const chunks = response.chunks(call.timeout);
     const body = new Readable({
@@ -49,6 +73,7 @@ export function download(call: Call, key: Buffer): Promise<Download | null> {
 async function find<T>(
   call: Call,
   key: Buffer,
+  headers: Record<string, string> | undefined,
   finish: (response: Response, metadata: Metadata, pairs: Pairs) => T | Promise<T>,
 ): Promise<T | null> {
   const request = {
@@ -76,7 +101,7 @@ async function find<T>(
     return finish(response, { key, version, size, expiresAt, attributes: joined(pairs) }, pairs);
   };
   try {
-    return await call.retry((node) => call.send(node, request, read));
+    return await call.retry((node) => call.send(node, { ...request, headers }, read));
   } catch (error) {
     if (hasCode(error, "NOT_FOUND")) return null;
     throw error;

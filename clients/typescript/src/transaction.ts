@@ -135,9 +135,9 @@ function encode(item: TransactionItem, returnCurrent = false): string {
 
 function send(scope: Scope, items: string[], writes: boolean, options: CallOptions) {
   return Call.run(scope, options, (call) => {
-    const attempt = (node: URL, query: Query) => {
+    const attempt = (current: Call, node: URL, query: Query) => {
       const request = postJson(`${call.path("kv")}:transact`, `{"items":[${items.join()}]}`, query);
-      return call.send(node, request, async (response) => {
+      return current.send(node, request, async (response) => {
         const { results } = await response.json<{ results: JsonResult[] }>(
           "results",
           MAX_RESPONSE_BYTES,
@@ -148,6 +148,11 @@ function send(scope: Scope, items: string[], writes: boolean, options: CallOptio
         return results;
       });
     };
-    return writes ? withId(call, attempt) : call.retry((node) => attempt(node, {}));
+    const highest = (results: JsonResult[]) =>
+      results
+        .map((it) => it.version)
+        .sort()
+        .at(-1) ?? "";
+    return writes ? withId(call, attempt, highest) : call.retry((node) => attempt(call, node, {}));
   });
 }

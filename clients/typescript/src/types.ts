@@ -92,6 +92,8 @@ export interface Conditions {
 
 /** How to store a value. */
 export interface PutOptions extends Conditions {
+  /** The value must sort bytewise after the current one, if any. It has the limits of `ifValue`. */
+  ifAfter?: boolean;
   /** Default: the keyspace's TTL. */
   ttl?: Ttl;
   /** Metadata such as `content-type`, of up to 4,096 bytes in total. */

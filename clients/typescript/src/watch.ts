@@ -20,6 +20,8 @@ export interface WatchOptions extends CallOptions {
   keysOnly?: boolean;
   /** The `token` of an earlier watch. */
   resume?: string;
+  /** Is called once the loop has received all live keys that follow a `reset`. */
+  onSynced?: () => void;
 }
 
 /** A change. After a `reset`, discard all keys: the live ones follow. */
@@ -42,6 +44,7 @@ export class Watch implements AsyncIterable<Change> {
   readonly #closed = new AbortController();
   #changes!: AsyncGenerator<Change, void>;
   #token?: string;
+  #isListing = false;
 
   private constructor(scope: Scope, options: WatchOptions) {
     this.#scope = scope;
@@ -146,6 +149,11 @@ export class Watch implements AsyncIterable<Change> {
   }
 
   async #changeOf({ name, data }: ServerEvent): Promise<Change | null> {
+    if (name === "progress" && this.#isListing) {
+      this.#isListing = false;
+      this.#options.onSynced?.();
+    }
+    this.#isListing ||= name === "reset";
     if (name === "reset") return { type: name };
     if (name !== "put" && name !== "delete") return null;
     const json = data as JsonEntry;

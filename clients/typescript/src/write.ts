@@ -1,13 +1,17 @@
 import { VERSION, type Query } from "./encoding.js";
-import { MAX_ATTEMPT_MILLIS, type Call } from "./link/call.js";
+import { DunlinError, invalid } from "./errors.js";
+import { Call, MAX_ATTEMPT_MILLIS } from "./link/call.js";
 import type { WriteId } from "./link/clock.js";
 import type { Response } from "./link/response.js";
 import { Attempts, Failure } from "./link/retry.js";
 import type { Mutation } from "./mutation.js";
-import type { Written } from "./types.js";
+import type { CallOptions, Written } from "./types.js";
 
 /** A longer transfer might outlast its id. */
 const MAX_RETRIED_BYTES = 16 << 20;
+
+/** How to send the write behind an error again. */
+const resends = new WeakMap<DunlinError, (options: CallOptions) => Promise<string | null>>();
 
 export interface JsonWritten {
   version: string;
@@ -23,34 +27,61 @@ export function write(
   id?: WriteId,
 ): Promise<Written> {
   if ((mutation.value?.length ?? 0) > MAX_RETRIED_BYTES) return sendOnce(call, mutation);
-  const attempt = (node: URL, query: Query) => {
-    const request = mutation.request(call, query);
-    return call.send(node, request, request.method === "PUT" ? readStored : readWritten);
+  const attempt = (current: Call, node: URL, query: Query) => {
+    const request = mutation.request(current, query);
+    return current.send(node, request, request.method === "PUT" ? readStored : readWritten);
   };
-  return withId(call, attempt, attempts, id);
+  return withId(call, attempt, (it) => it.version, attempts, id);
 }
 
 /** Retries a request under a write id, which `attempt` gets as query parameters. */
-export function withId<T>(
+export async function withId<T>(
   call: Call,
-  attempt: (node: URL, query: Query) => Promise<T>,
+  attempt: (call: Call, node: URL, query: Query) => Promise<T>,
+  versionOf: (result: T) => string,
   attempts = new Attempts(true),
   id?: WriteId,
 ): Promise<T> {
   const { link, keyspace } = call.scope;
-  return call.retry(async (node) => {
-    id ??= link.clock.generate(await call.estimate(node));
-    const query = { write_id: id.text, elapsed_millis: id.elapsedMillis() };
-    try {
-      return await attempt(node, query);
-    } catch (error) {
-      if (error instanceof Failure) {
-        link.clock.noteError(keyspace, error.code);
-        if (error.row.next === "new") id = undefined;
+  const run = (current: Call) =>
+    current.retry(async (node) => {
+      id ??= link.clock.generate(await current.estimate(node));
+      const query = { write_id: id.text, elapsed_millis: id.elapsedMillis() };
+      try {
+        return await attempt(current, node, query);
+      } catch (error) {
+        if (error instanceof Failure) {
+          link.clock.noteError(keyspace, error.code);
+          if (error.row.next === "new") id = undefined;
+        }
+        throw error;
       }
-      throw error;
-    }
-  }, attempts);
+    }, attempts);
+  try {
+    return await run(call);
+  } catch (error) {
+    if (!(error instanceof DunlinError && error.inDoubt)) throw error;
+    // Once the outcome is known, another attempt must not start the write over.
+    let outcome: Promise<string | null> = Promise.reject(error);
+    outcome.catch(() => undefined);
+    const resend = async (options: CallOptions) => {
+      try {
+        return versionOf(await Call.run(call.scope, { ...options, level: call.level }, run));
+      } catch {
+        if (!attempts.inDoubt) return null;
+        throw error;
+      }
+    };
+    resends.set(error, (options) => (outcome = outcome.catch(() => resend(options))));
+    throw error;
+  }
+}
+
+export function settle(error: unknown, options: CallOptions): Promise<string | null> {
+  if (!(error instanceof DunlinError && error.inDoubt)) {
+    throw invalid("`settle` takes the error of a write that is in doubt");
+  }
+  return resends.get(error)?.(options) ?? Promise.reject(error);
 }
 
 /** Stores the mutation's value followed by `rest`, without an id and therefore without retries. */

@@ -1,4 +1,5 @@
 import assert from "node:assert/strict";
+import { createRequire } from "node:module";
 import { Readable } from "node:stream";
 import { buffer } from "node:stream/consumers";
 import { test } from "node:test";
@@ -7,6 +8,14 @@ import { Cluster } from "../src/testing/index.js";
 
 test("a missing binary names the way out", async () => {
   await assert.rejects(Cluster.start({ program: "./no-such-dunlin" }), /DUNLIN_PROGRAM/);
+});
+
+test("the package loads as CommonJS", () => {
+  const require = createRequire(import.meta.url);
+  for (const name of ["dunlin-client", "dunlin-client/testing"]) {
+    assert.match(require.resolve(name), /cjs/);
+    assert.notDeepEqual(Object.keys(require(name) as object), []);
+  }
 });
 
 test("a cluster", { timeout: 120_000 }, async (t) => {
@@ -25,6 +34,19 @@ test("a cluster", { timeout: 120_000 }, async (t) => {
   await t.test("rejects a misspelled condition", async () => {
     const options: object = { if_absent: true };
     await assert.rejects(db.put("visits", "0", options), /no option `if_absent`/);
+  });
+
+  await t.test("warns once of each option that has no effect", async () => {
+    const warnings: string[] = [];
+    process.on("warning", (it) => warnings.push(it.message));
+    const [misnamed, ownLevel]: [object, object] = [{ consistency: "all" }, { level: "all" }];
+    await db.get("a", misnamed);
+    await db.get("a", misnamed);
+    await db.batch([{ op: "delete", key: "a", ...ownLevel }]);
+    await db.delete("a", { ifVersion: undefined });
+    await setImmediate();
+    const names = warnings.map((it) => /`(\w+)`/.exec(it)?.[1]);
+    assert.deepEqual(names, ["consistency", "level", "ifVersion"]);
   });
 
   await t.test("queues more calls than a node has connections", async () => {

@@ -9,8 +9,9 @@ import type { BatchItem, BatchResult, Entry, Level, Lock, Session, Watch } from 
 type Text =
   "key" | "value" | "prefix" | "start" | "end" | "if_version" | "if_value" | "by" | "min" | "max";
 type Setting = "keyspace" | "map" | "set" | "session" | "token" | "ca" | "cert" | "cert_key";
-type Count = "timeout" | "cancel_after" | "ttl" | "limit" | "lease" | "wait";
-type Flag = "if_absent" | "if_present" | "keep_ttl" | "reverse" | "keys_only" | "initial";
+type Count = "timeout" | "cancel_after" | "ttl" | "limit" | "lease" | "wait" | "offset" | "length";
+type Flag =
+  "if_absent" | "if_present" | "if_after" | "keep_ttl" | "reverse" | "keys_only" | "initial";
 
 interface Command extends Partial<
   Record<Text | Setting, string> & Record<Count, number> & Record<Flag, boolean>
@@ -28,6 +29,7 @@ interface Command extends Partial<
 }
 
 let client: Client | undefined;
+let lastError: DunlinError | undefined;
 const attempts: unknown[] = [];
 const superseded: true[] = [];
 const onSuperseded = () => superseded.push(true);
@@ -57,6 +59,7 @@ function showEntry(entry: Entry | null) {
 
 function showError(error: unknown) {
   if (!(error instanceof DunlinError)) throw error;
+  lastError = error;
   return {
     error: {
       code: error.code,
@@ -89,6 +92,7 @@ function writeOptions(command: Command) {
     ifValue: decode(command.if_value),
     ifAbsent: command.if_absent,
     ifPresent: command.if_present,
+    ifAfter: command.if_after,
     min: integer(command.min),
     max: integer(command.max),
   };
@@ -209,7 +213,11 @@ async function run(command: Command): Promise<unknown> {
     case "upload":
       return db.upload(key, createReadStream(command.path), options);
     case "download": {
-      const found = await db.download(key, options);
+      const found = await db.download(key, {
+        ...options,
+        offset: command.offset,
+        length: command.length,
+      });
       if (!found) return null;
       const hash = createHash("sha256");
       for await (const chunk of found.body) hash.update(chunk as Buffer);
@@ -237,6 +245,14 @@ async function run(command: Command): Promise<unknown> {
     case "close":
       watches.get(name)?.close();
       return locks.get(name)?.release(options);
+    case "listing": {
+      const watch: Watch = await db.watch({ prefix, initial: true, onSynced: () => watch.close() });
+      const keys = [];
+      for await (const it of watch) if ("key" in it) keys.push({ key: it.key.toString("base64") });
+      return keys;
+    }
+    case "settle":
+      return db.settle(lastError, { timeout });
     case "attempts":
       return attempts;
     case "superseded":

@@ -145,6 +145,7 @@ class AsyncClient(BaseClient):
         initial: bool = False,
         keys_only: bool = False,
         resume: str | None = None,
+        on_synced: Callable[[], object] | None = None,
     ) -> AsyncWatch:
         """Returns a watch as `Client.watch` does. It begins with its `async with` block."""
         return AsyncWatch(
@@ -155,6 +156,7 @@ class AsyncClient(BaseClient):
                 initial=initial,
                 keys_only=keys_only,
                 resume=resume,
+                on_synced=on_synced,
             )
         )
 

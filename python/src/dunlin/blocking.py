@@ -155,13 +155,21 @@ class Client(BaseClient):
         initial: bool = False,
         keys_only: bool = False,
         resume: str | None = None,
+        on_synced: Callable[[], object] | None = None,
     ) -> Watch:
         """Begins to watch a key, or all keys with a prefix. Every later change is seen.
 
         `initial` begins with a reset and the present keys. `resume` takes a `Watch.token`.
+        `on_synced` is called once the loop has received all keys that follow a reset.
         """
         feed = Feed(
-            self._scope.begin(), key, prefix, initial=initial, keys_only=keys_only, resume=resume
+            self._scope.begin(),
+            key,
+            prefix,
+            initial=initial,
+            keys_only=keys_only,
+            resume=resume,
+            on_synced=on_synced,
         )
         run(feed.begin())
         return Watch(feed)

@@ -38,9 +38,11 @@ type command struct {
 	KeepTTL      bool            `json:"keep_ttl"`
 	KeysOnly     bool            `json:"keys_only"`
 
-	ReturnCurrent bool `json:"return_current"`
-	MaxCalls      int  `json:"max_calls"`
-	Traceparent   string
+	ReturnCurrent  bool `json:"return_current"`
+	MaxCalls       int  `json:"max_calls"`
+	IfAfter        bool `json:"if_after"`
+	Offset, Length int64
+	Traceparent    string
 }
 
 func (c command) by() int64 {
@@ -68,6 +70,7 @@ func (c command) options() (options []dunlin.Option) {
 	add(c.KeepTTL, dunlin.KeepTTL())
 	add(c.Attributes != nil, dunlin.Attributes(c.Attributes))
 	add(c.IfValue != nil, dunlin.IfValue(c.IfValue))
+	add(c.IfAfter, dunlin.IfAfter())
 	add(c.IfAbsent, dunlin.IfAbsent())
 	add(c.IfPresent, dunlin.IfPresent())
 	if c.IfVersion != nil {

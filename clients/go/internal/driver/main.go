@@ -2,6 +2,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"crypto/sha256"
 	"encoding/hex"
@@ -22,6 +23,7 @@ import (
 type driver struct {
 	client            *dunlin.Client
 	sessions, handles sync.Map
+	lastError         error
 	attempts          [][]any
 }
 
@@ -35,7 +37,9 @@ func main() {
 		if err := in.Decode(&c); err != nil {
 			log.Fatal(err)
 		}
-		if err := out.Encode(answer(d.run(c))); err != nil {
+		result, err := d.run(c)
+		d.lastError = cmp.Or(err, d.lastError)
+		if err := out.Encode(answer(result, err)); err != nil {
 			log.Fatal(err)
 		}
 	}
@@ -90,7 +94,14 @@ func (d *driver) run(c command) (any, error) {
 		defer file.Close()
 		return db.Upload(ctx, key, file, c.options()...)
 	case "download":
-		return download(ctx, db, key)
+		return download(ctx, db, c)
+	case "listing":
+		return listing(ctx, db, string(c.Prefix))
+	case "settle":
+		if version, err := db.Settle(ctx, d.lastError); version != "" || err != nil {
+			return version, err
+		}
+		return nil, nil
 	case "session":
 		d.sessions.Store(c.Name, db.Session(c.Token))
 		return nil, nil
@@ -230,8 +241,8 @@ func entries(scan iter.Seq2[dunlin.Entry, error]) (any, error) {
 	return entries, nil
 }
 
-func download(ctx context.Context, db *dunlin.Client, key string) (any, error) {
-	value, err := db.Download(ctx, key)
+func download(ctx context.Context, db *dunlin.Client, c command) (any, error) {
+	value, err := db.DownloadRange(ctx, string(c.Key), c.Offset, c.Length)
 	if err != nil {
 		return nil, unless(err, dunlin.ErrNotFound)
 	}
@@ -239,6 +250,22 @@ func download(ctx context.Context, db *dunlin.Client, key string) (any, error) {
 	hash := sha256.New()
 	size, err := io.Copy(hash, value)
 	return object{"len": size, "sha256": hex.EncodeToString(hash.Sum(nil))}, err
+}
+
+func listing(ctx context.Context, db *dunlin.Client, prefix string) (any, error) {
+	watch, err := db.Watch(ctx, dunlin.WatchOptions{Prefix: prefix, Initial: true, Synced: true})
+	if err != nil {
+		return nil, err
+	}
+	defer watch.Close()
+	for keys := []object{}; ; {
+		switch change, err := watch.Next(ctx); {
+		case err != nil || change.Type == dunlin.ChangeSynced:
+			return keys, err
+		case change.Type == dunlin.ChangePut:
+			keys = append(keys, object{"key": []byte(change.Key)})
+		}
+	}
 }
 
 func unless(err, expected error) error {

@@ -6,6 +6,7 @@ import json
 import math
 import threading
 from collections import deque
+from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import replace
 from typing import Any, Literal
@@ -46,6 +47,7 @@ class Feed:
         initial: bool = False,
         keys_only: bool = False,
         resume: str | None = None,
+        on_synced: Callable[[], object] | None = None,
     ) -> None:
         if (key is None) == (prefix is None):
             raise invalid('a watch needs either a key or a `prefix`, which is "" for all keys')
@@ -61,7 +63,8 @@ class Feed:
         self._request.query |= {"initial": str(initial), "keys_only": str(keys_only)}
         self.token = resume
         """Where a watch goes on behind the last event that `next` has returned."""
-        self.is_closed = self._has_tried = False
+        self.is_closed = self._has_tried = self._is_listing = False
+        self._on_synced = on_synced
         self._stream: Stream | None = None
         self._node = self._checks = 0
         self._rest = b""
@@ -178,7 +181,12 @@ class Feed:
             fresh_at = self._io.now() - fields["fresh_millis"] / 1000
             self._stale_at = max(self._stale_at, fresh_at + _STALE)
         self.token, self._backoff = token or self.token, Backoff()
+        if kind == "progress" and self._is_listing:
+            self._is_listing = False
+            if self._on_synced:
+                self._on_synced()
         if kind == "reset":
+            self._is_listing = True
             return Event("reset", "", None, "", None, {})
         if kind != "put" and kind != "delete":
             return None
@@ -217,7 +225,7 @@ class Feed:
             return await self._disconnect()
         if entry is None:
             # It has expired, or the event of its deletion follows.
-            self._events[0] = ("progress", token, {})
+            self._events[0] = ("gone", token, {})
             return
         at = entry.expires_at and round(entry.expires_at.timestamp() * 1000)
         fields |= {"value_omitted": False, "fetched": entry.value, "version": entry.version}

@@ -2,6 +2,8 @@ package dunlin;
 
 import static java.util.concurrent.TimeUnit.MILLISECONDS;
 
+import java.util.function.Function;
+
 /** Runs attempts at one node after another, under one deadline. */
 final class Call {
   /** One try at the call's current node. */
@@ -46,6 +48,31 @@ final class Call {
     } finally {
       session.leave();
     }
+  }
+
+  /** Runs a write with an id, whose error can be settled. */
+  <T> T write(Attempt<T> attempt, Function<T, String> versionOf) {
+    try {
+      return run(attempt);
+    } catch (DunlinException e) {
+      if (e.inDoubt()) {
+        e.doubt = new Doubt(this, call -> versionOf.apply(attempt.run(call)));
+      }
+      throw e;
+    }
+  }
+
+  /** Returns a call that continues this one, which is in doubt, with a new deadline. */
+  Call resumed(long timeoutMillis) {
+    var next = new Call(scope.withTimeout(timeoutMillis));
+    next.writeId = writeId;
+    next.generatedAt = generatedAt;
+    next.retry.inDoubt = true;
+    return next;
+  }
+
+  boolean isInDoubt() {
+    return retry.inDoubt;
   }
 
   private <T> T admit(Attempt<T> attempt) {

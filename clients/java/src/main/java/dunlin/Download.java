@@ -30,7 +30,7 @@ public final class Download extends InputStream {
     return head;
   }
 
-  /** Returns the value's size in bytes, or -1 if a proxy has removed it. */
+  /** Returns the size of the value or its range in bytes, or -1 if a proxy has removed it. */
   public long length() {
     return length;
   }

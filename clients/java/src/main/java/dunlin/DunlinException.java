@@ -11,6 +11,7 @@ public final class DunlinException extends RuntimeException {
   private final String code;
   private final int[] failedItems;
   transient Map<Integer, Current> currentValues;
+  transient Doubt doubt;
 
   DunlinException(String code, String detail, Throwable cause, int... failedItems) {
     super(detail + " [" + code + "]", cause);

@@ -173,7 +173,31 @@ public sealed class Keyspace permits Dunlin {
 
   /** Opens a value as a stream, which you must close. Returns nothing if the key has none. */
   public Optional<Download> download(Bytes key) {
-    return Reads.download(scope, key);
+    return Reads.download(scope, key, null);
+  }
+
+  /** Opens up to {@code length} bytes of a value. {@code offset} must lie within the value. */
+  public Optional<Download> download(Bytes key, long offset, long length) {
+    if (offset < 0 || length < 1) {
+      throw DunlinException.invalid("the offset must be at least 0, and the length at least 1");
+    }
+    long last = offset + Math.min(length - 1, Long.MAX_VALUE - offset);
+    return Reads.download(scope, key, "bytes=" + offset + "-" + last);
+  }
+
+  /**
+   * Resolves a single write or a transaction that is in doubt, by sending it again under its id.
+   * Returns its version, or nothing if it never takes effect. Call it within two minutes. If the
+   * outcome stays unknown, it throws the error again.
+   */
+  public Optional<String> settle(DunlinException error) {
+    if (!error.inDoubt()) {
+      throw DunlinException.invalid("settle takes the error of a write that is in doubt");
+    }
+    if (error.doubt == null) {
+      throw error;
+    }
+    return error.doubt.settle(error, scope.timeoutMillis());
   }
 
   /** Starts a watch, and returns once it covers all later writes. */

@@ -10,7 +10,7 @@ import java.util.stream.Stream;
 /** An immutable item of a {@link Keyspace#batch} or {@link Keyspace#transact}. */
 public final class Op {
   private static final Set<String> PUT =
-      conditionsAnd("ttl", "expires_at_millis", "attributes", "superseded");
+      conditionsAnd("ttl", "expires_at_millis", "attributes", "superseded", "if_after");
   private static final Set<String> DELETE = conditionsAnd("superseded", "seen_version");
   private static final Set<String> INCR = conditionsAnd("ttl", "ttl_if_new", "min", "max");
   private static final Set<String> APPEND = conditionsAnd("ttl", "ttl_if_new");
@@ -68,9 +68,9 @@ public final class Op {
   /** Stores a value. */
   public static Op put(Bytes key, Bytes value, Option... options) {
     var op = new Op("put", key, Objects.requireNonNull(value, "value"), PUT, options);
-    if (op.options.has("if_value_base64") && !op.fitsJson()) {
+    if (op.needsJson() && !op.fitsJson()) {
       throw DunlinException.invalid(
-          "ifValue excludes attributes, and values over 256 KiB: use ifVersion");
+          "ifValue and ifAfter exclude attributes, and values over 256 KiB: use ifVersion");
     }
     return op;
   }
@@ -125,6 +125,11 @@ public final class Op {
 
   boolean isWrite() {
     return !name.equals("get");
+  }
+
+  /** Returns whether it has a condition that no header can express. */
+  boolean needsJson() {
+    return options.has("if_value_base64") || options.has("if_after");
   }
 
   boolean fitsJson() {

@@ -51,6 +51,11 @@ public final class Option {
     return new Option("if_present", new JsonPrimitive(true));
   }
 
+  /** Puts only if the value sorts after the current one, if any. It has the limits of ifValue. */
+  public static Option ifAfter() {
+    return new Option("if_after", new JsonPrimitive(true));
+  }
+
   /** Expires the value after this time. */
   public static Option ttl(Duration ttl) {
     return new Option("ttl", Time.positiveMillis("the TTL", ttl) + "ms");

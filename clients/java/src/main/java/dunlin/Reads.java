@@ -24,14 +24,20 @@ final class Reads {
         });
   }
 
-  static Optional<Download> download(Scope scope, Bytes key) {
+  static Optional<Download> download(Scope scope, Bytes key, String range) {
     var request = new Request("GET", scope.path("kv", key));
     request.streamed = true;
+    if (range != null) {
+      request.headers.put("Range", range);
+    }
     return find(
         scope,
         call -> {
           Response response = call.send(request);
           try {
+            if (range != null && response.status != 206) {
+              throw Failure.foreign("no range");
+            }
             return new Download(scope, call, response, head(scope, call, key, response));
           } catch (Failure failure) {
             response.close();

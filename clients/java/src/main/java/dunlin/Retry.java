@@ -17,7 +17,7 @@ final class Retry {
   private int attempts;
   private int responses;
   private int refusals;
-  private boolean inDoubt;
+  boolean inDoubt;
   private Failure reported;
 
   Retry(int nodes, long timeoutMillis) {

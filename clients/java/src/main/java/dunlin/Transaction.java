@@ -26,13 +26,20 @@ record Transaction(List<Result> results, List<Attributes> attributes) {
     body.add("items", items);
     Request request = Request.post(scope.path("kv") + ":transact", body);
     request.write = ops.stream().anyMatch(Op::isWrite);
-    return scope
-        .withLevel(Level.SERIAL.name())
-        .call(
+    return new Call(scope.withLevel(Level.SERIAL.name()))
+        .write(
             call -> {
               Request sent = request.write ? call.identify(request) : request;
               return parse(ops, call.json(sent, MAX_RESPONSE_BYTES).list("results"));
-            });
+            },
+            Transaction::highestVersion);
+  }
+
+  private String highestVersion() {
+    return results.stream()
+        .map(it -> it instanceof Result.Written written ? written.version() : "")
+        .max(String::compareTo)
+        .orElse("");
   }
 
   private static Transaction parse(List<Op> ops, List<Json> replies) throws Failure {

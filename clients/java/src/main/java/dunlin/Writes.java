@@ -11,17 +11,20 @@ final class Writes {
   private Writes() {}
 
   static Result.Written write(Scope scope, Op op) {
-    if (op.name.equals("put") && !op.options.has("if_value_base64")) {
+    if (op.name.equals("put") && !op.needsJson()) {
       String version =
           op.value.length() > MAX_RETRIED_BYTES
               ? sendOnce(scope, op, InputStream.nullInputStream())
-              : scope.call(call -> store(call, op, call.identify(put(scope, "PUT", op))));
+              : new Call(scope)
+                  .write(call -> store(call, op, call.identify(put(scope, "PUT", op))), it -> it);
       return new Result.Written(version, OptionalLong.empty());
     }
     Request request = Request.post(scope.path("kv") + ":" + op.name, op.toJson());
     request.write = true;
-    return scope.call(
-        call -> op.written(call.json(call.identify(request), Response.SMALL_JSON_BYTES)));
+    return new Call(scope)
+        .write(
+            call -> op.written(call.json(call.identify(request), Response.SMALL_JSON_BYTES)),
+            Result.Written::version);
   }
 
   static String upload(Scope scope, Bytes key, InputStream source, Option... options) {

@@ -13,6 +13,11 @@ import java.io.SequenceInputStream;
 import java.time.Duration;
 import java.util.List;
 import java.util.Map;
+import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.FutureTask;
+import java.util.concurrent.Semaphore;
+import java.util.concurrent.TimeUnit;
+import java.util.stream.Stream;
 import org.junit.jupiter.api.AfterAll;
 import org.junit.jupiter.api.BeforeAll;
 import org.junit.jupiter.api.Test;
@@ -80,6 +85,60 @@ class ClusterTest {
     own.close();
     assertTrue(watch.next().isEmpty());
     assertCode("CANCELLED", () -> own.get("quiet"));
+  }
+
+  @Test
+  void closingEndsWaitForLock() throws Exception {
+    Duration lease = Duration.ofMinutes(10);
+    var waits = new Semaphore(0);
+    Dunlin own = Dunlin.builder().urls(cluster.urls()).onAttempt(it -> waits.release()).build();
+    try (Lock held = db.lock("awaited", lease)) {
+      var waiter =
+          new FutureTask<>(() -> assertCode("CANCELLED", () -> own.lock("awaited", lease)), null);
+      new Thread(waiter).start();
+      waits.acquire();
+      Thread.sleep(300);
+      own.close();
+      waiter.get(30, TimeUnit.SECONDS);
+      assertTrue(held.isHeld());
+    }
+  }
+
+  @Test
+  void asynchronousCallsQueueAndFailAsFutures() {
+    // A name takes the path whose deadline covers DNS.
+    var urls = cluster.urls().stream().map(it -> it.replace("127.0.0.1", "localhost")).toList();
+    Dunlin own = Dunlin.builder().urls(urls).maxCalls(4).timeout(Duration.ofMinutes(1)).build();
+    var sums = Stream.generate(() -> own.async().increment("async", 1)).limit(50).toList();
+    sums.forEach(CompletableFuture::join);
+    assertEquals("50", own.async().get("async").join().orElseThrow().text());
+    assertCode(
+        "PRECONDITION_FAILED",
+        () -> {
+          throw errorOf(own.async().put("async", "", Option.ifAbsent()));
+        });
+    own.close();
+    assertCode(
+        "CANCELLED",
+        () -> {
+          throw errorOf(own.async().get("async"));
+        });
+  }
+
+  private static Throwable errorOf(CompletableFuture<?> future) {
+    return future.handle((value, error) -> error).join();
+  }
+
+  @Test
+  void blockedRenewalStillReportsLoss() throws Exception {
+    var blocked = new Semaphore(0);
+    var builder = Dunlin.builder().urls(cluster.urls());
+    builder.onAttempt(it -> blocked.acquireUninterruptibly(it.path().endsWith("renew") ? 1 : 0));
+    try (Dunlin own = builder.build();
+        Lock lock = own.lock("blocked", Duration.ofSeconds(4))) {
+      assertEquals("LOCK_LOST", lock.onLoss().get().code());
+      blocked.release();
+    }
   }
 
   @Test

@@ -101,6 +101,7 @@ record Command(JsonObject json) {
       case "ttl" -> number(name, 0) == 0 ? Option.noTtl() : Option.ttl(time(name, 0));
       case "keep_ttl" -> flag(name) ? Option.keepTtl() : null;
       case "if_absent" -> flag(name) ? Option.ifAbsent() : null;
+      case "if_after" -> flag(name) ? Option.ifAfter() : null;
       case "if_present" -> flag(name) ? Option.ifPresent() : null;
       case "if_version" -> Option.ifVersion(text(name));
       case "if_value" -> Option.ifValue(bytes(name));

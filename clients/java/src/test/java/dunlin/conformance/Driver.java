@@ -53,6 +53,7 @@ import java.util.concurrent.FutureTask;
 public final class Driver {
   private final Map<String, Session> sessions = new ConcurrentHashMap<>();
   private final Map<String, AutoCloseable> handles = new ConcurrentHashMap<>();
+  private static volatile DunlinException lastError;
   private Dunlin client;
 
   private Driver() {}
@@ -84,6 +85,7 @@ public final class Driver {
     try {
       return Collections.singletonMap("ok", action.call());
     } catch (DunlinException e) {
+      lastError = e;
       Map<Integer, Object> current = new HashMap<>();
       e.currentValues()
           .forEach(
@@ -152,7 +154,22 @@ public final class Driver {
           yield db.upload(key, in, options);
         }
       }
-      case "download" -> download(db, key);
+      case "download" ->
+          download(
+              command.has("offset")
+                  ? db.download(
+                      key, command.number("offset", 0), command.number("length", Long.MAX_VALUE))
+                  : db.download(key));
+      case "listing" -> {
+        try (Watch watch = db.watch(command.watched().initial())) {
+          yield watch.stream()
+              .takeWhile(it -> !(it instanceof Change.Progress))
+              .filter(it -> it instanceof Change.Put)
+              .map(it -> entry(((Change.Put) it).entry()))
+              .toList();
+        }
+      }
+      case "settle" -> db.settle(lastError).orElse(null);
       case "session_token" -> sessions.get(command.text("name")).token();
       case "next" -> next((Watch) handles.get(command.text("name")));
       case "lock" -> {
@@ -245,8 +262,8 @@ public final class Driver {
     };
   }
 
-  private static Object download(Keyspace db, Bytes key) throws Exception {
-    try (Download in = db.download(key).orElse(null)) {
+  private static Object download(Optional<Download> opened) throws Exception {
+    try (Download in = opened.orElse(null)) {
       if (in == null) {
         return null;
       }
