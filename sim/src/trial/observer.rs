@@ -11,7 +11,7 @@ use super::invariant::Invariant;
 use super::journal::Journal;
 use super::journal::facts::{Facts, Look, Move};
 use super::journal::op_record::OpRecord;
-use crate::faults::Kind;
+use crate::faults::{Fault, Kind};
 use crate::machine::clock::EPOCH;
 use crate::world::World;
 
@@ -53,7 +53,8 @@ pub(super) fn look(journal: &Journal, key: usize, is_verified: bool) {
 }
 
 /// Notes how wrong the cluster's time is. It may exceed `max_clock_skew` only as docs/clocks.md
-/// says. `right_at` has the last time at which each node's clock was confirmed and right.
+/// says. `right_at` has the last time at which each node's clock was confirmed and right, and its
+/// disk could store it.
 fn look_at_clocks(journal: &Journal, since: Tick, right_at: &mut BTreeMap<usize, Millis>) {
     let (world, mut facts) = (journal.net.world(), journal.facts.borrow_mut());
     let (now, skew) = (
@@ -79,15 +80,15 @@ fn look_at_clocks(journal: &Journal, since: Tick, right_at: &mut BTreeMap<usize,
                 .map(|it| it.end.since(it.start))
                 .sum::<Duration>()
         };
-        // A region that restarts alone resumes from its last time, and extends TTLs by the rest.
+        // A region that restarts alone resumes from that time, and extends TTLs by the rest.
         let (machine, last) = (world.machine(node), right_at.entry(node).or_insert(EPOCH));
         let is_held = !machine.is_confirmed() && *last <= time + skew;
         if lead <= skew && (lag <= skew || is_held || lag <= skew + frozen()) {
             let mut late = lag;
-            if machine.is_confirmed() {
-                *last = time;
-            } else {
+            if !machine.is_confirmed() {
                 late += machine.hardware().clock.read(world.now()).since(time);
+            } else if !has_hung_disk(world, node) {
+                *last = time;
             }
             (facts.lead, facts.lag) = (facts.lead.max(lead), facts.lag.max(late));
             continue;
@@ -100,6 +101,11 @@ fn look_at_clocks(journal: &Journal, since: Tick, right_at: &mut BTreeMap<usize,
             journal.fail(Invariant::TimeHolds.broken(how))
         }
     }
+}
+
+fn has_hung_disk(world: &World, node: usize) -> bool {
+    let hung = Fault::hung_disk(node).kind;
+    (world.played().iter()).any(|it| it.ended.is_none() && it.fault.kind == hung)
 }
 
 /// Whether half of the members had wrong clocks and no time to go by. Before the upgrade, half of a

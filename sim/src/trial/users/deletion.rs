@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 
 use dunlin_client::DeleteHooks;
-use dunlin_protocol::{Action, Key, Level, OpId, Outcome, Status};
+use dunlin_protocol::{Action, Consistency, Key, Level, OpId, Outcome, Status};
 
 use super::call::level_of;
 use super::user::User;
@@ -81,11 +81,16 @@ impl User {
                 ));
             }
             if report.is_complete && !listed.0.contains(name) {
-                // A serial scan promises the same as a quorum scan.
-                let level = Some(delete.level).filter(|it| *it != Level::Serial.into());
+                let level = match delete.level {
+                    // A serial scan promises the same as a quorum scan.
+                    Consistency::Level(Level::Serial) => Level::Quorum.into(),
+                    // A write has no bound. A map's delete lists what its own region has.
+                    Consistency::Bounded(_) if subject.cell().is_some() => Consistency::LocalQuorum,
+                    level => level,
+                };
                 let read = Intent {
                     key,
-                    level: level.unwrap_or(Level::Quorum.into()),
+                    level,
                     action: Action::Read { value: true },
                 };
                 ops.push(self.op(read, time, Outcome::of(Status::NotFound), was_outdated));
