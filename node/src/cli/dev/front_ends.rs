@@ -31,7 +31,7 @@ impl FrontEnds {
         is_exposed: bool,
         probe: Probe,
     ) -> Self {
-        let probe = |address| probe(Protocol::Tcp, listen(address, is_exposed));
+        let probe = |address| probe(Protocol::Tcp, listen(address, is_exposed)).map(drop);
         let choose = |name: &str, offset| {
             addresses(first, offset, founders, probe).unwrap_or_else(|why| {
                 say(&format!("note: {name} is off, because {why}"));

@@ -35,10 +35,10 @@ use serde::{Deserialize, Serialize};
 use super::certificates::{authority, certify};
 use super::front_ends::FrontEnds;
 use super::joined::joined;
-use super::ports::{self, Ports, Probe};
+use super::ports::{self, Ports, Probe, Reservation};
 use super::wan;
 use crate::cli::failure::Failure;
-use crate::cli::syntax::command::{Dev, MAX_NODES, Port};
+use crate::cli::syntax::command::{Dev, MAX_NODES};
 
 const NODES: u8 = 3;
 /// 256 partitions: few enough to look at.
@@ -55,6 +55,7 @@ pub(super) struct Layout {
     pub(super) context: PathBuf,
     pub(super) has_wan: bool,
     pub(super) front_ends: FrontEnds,
+    _reservation: Reservation,
 }
 
 /// The files and the address of one node.
@@ -92,7 +93,7 @@ struct Begun {
 impl Layout {
     /// Creates the files of a new cluster, or updates those of an earlier run.
     pub(super) fn prepare(dev: &Dev, root: &Path, probe: Probe) -> Result<Self, Failure> {
-        let begun = Begun::of(dev, root, probe)?;
+        let (begun, reservation) = Begun::of(dev, root, probe)?;
         let mut nodes: Vec<_> = (1..=begun.nodes).map(|i| begun.node(i, root)).collect();
         wan::check(dev.wan, &nodes)?;
         let ca = authority(root)?;
@@ -153,6 +154,7 @@ impl Layout {
             context: file,
             has_wan: dev.wan.is_some(),
             front_ends,
+            _reservation: reservation,
         })
     }
 }
@@ -160,7 +162,7 @@ impl Layout {
 impl Begun {
     /// Returns the options of the cluster in `root`, or those of a new one if there is none. Only
     /// the port and the address may change between runs.
-    fn of(dev: &Dev, root: &Path, probe: Probe) -> Result<Self, Failure> {
+    fn of(dev: &Dev, root: &Path, probe: Probe) -> Result<(Self, Reservation), Failure> {
         let file = root.join("dev.toml");
         let text = match File::open(&file).and_then(read_text) {
             Ok(text) => text,
@@ -203,11 +205,7 @@ impl Begun {
         }
         let ip = dev.address.unwrap_or(begun.address);
         let ports = Ports::new(probe, ip, begun.nodes, dev.is_exposed)?;
-        let port = match dev.port {
-            None => begun.port,
-            Some(Port::From(port)) => port,
-            Some(Port::Auto) => ports.find(begun.port)?,
-        };
+        let (port, reservation) = ports.choose(dev.port, begun.port)?;
         begun.port = port;
         begun.address = ip;
         let founders: Vec<Node> = (1..=begun.nodes).map(|i| begun.node(i, root)).collect();
@@ -238,23 +236,19 @@ impl Begun {
             return Err(Failure::usage(message));
         }
         ports.check(begun.port)?;
-        Ok(begun)
+        Ok((begun, reservation))
     }
 
-    fn fresh(dev: &Dev, probe: Probe) -> Result<Self, Failure> {
+    fn fresh(dev: &Dev, probe: Probe) -> Result<(Self, Reservation), Failure> {
         let nodes = dev.nodes.unwrap_or(NODES);
         let address = dev.address.unwrap_or_else(loopback);
         let ports = Ports::new(probe, address, nodes, dev.is_exposed)?;
-        let port = match dev.port {
-            Some(Port::Auto) => ports.find(ports::DEFAULT)?,
-            Some(Port::From(port)) => port,
-            None => ports::DEFAULT,
-        };
+        let (port, reservation) = ports.choose(dev.port, ports::DEFAULT)?;
         ports.check(port)?;
         // The random name gives each dev cluster its own id, so that nodes of two clusters never
         // mix.
         let name = format!("dev-{:016x}", rand::make_rng::<StdRng>().next_u64());
-        Ok(Self {
+        let begun = Self {
             name,
             nodes,
             port,
@@ -262,7 +256,8 @@ impl Begun {
             regions: dev.regions.clone(),
             zones: dev.zones.clone(),
             partition_bits: dev.partition_bits,
-        })
+        };
+        Ok((begun, reservation))
     }
 
     fn node(&self, number: u8, root: &Path) -> Node {
@@ -413,8 +408,9 @@ mod tests {
     use dunlin_node::config::Config;
 
     use super::*;
+    use crate::cli::syntax::command::Port;
 
-    const FREE: Probe = |_, _| Ok(());
+    const FREE: Probe = |_, _| Ok(None);
 
     fn dev() -> Dev {
         let zones = vec!["a".to_owned(), "b".to_owned()];

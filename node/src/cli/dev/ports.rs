@@ -6,6 +6,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener, UdpSocket};
 use dunlin_protocol::Status;
 
 use crate::cli::failure::Failure;
+use crate::cli::syntax::command::Port;
 
 /// Default port of the first node.
 pub(super) const DEFAULT: u16 = 7400;
@@ -18,20 +19,24 @@ pub(super) const REDIS_OFFSET: u16 = 255;
 /// Distance between the first ports that `auto` tries. It keeps the ports of two clusters apart.
 const STEP: u16 = 300;
 
+/// The socket on the last UDP port of a cluster's range. It keeps `auto` out of that range, also
+/// while nodes start or are down.
+pub(super) type Reservation = Option<UdpSocket>;
+
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Protocol {
     Udp,
     Tcp,
 }
 
-/// Fails unless an address is free.
-pub(super) type Probe = fn(Protocol, SocketAddr) -> io::Result<()>;
+/// Fails unless an address is free. A UDP port stays bound until the result is dropped.
+pub(super) type Probe = fn(Protocol, SocketAddr) -> io::Result<Reservation>;
 
 /// Tries to bind the address on this machine.
-pub(super) fn probe(protocol: Protocol, address: SocketAddr) -> io::Result<()> {
+pub(super) fn probe(protocol: Protocol, address: SocketAddr) -> io::Result<Reservation> {
     match protocol {
-        Protocol::Udp => UdpSocket::bind(address).map(drop),
-        Protocol::Tcp => TcpListener::bind(address).map(drop),
+        Protocol::Udp => UdpSocket::bind(address).map(Some),
+        Protocol::Tcp => TcpListener::bind(address).map(|_| None),
     }
 }
 
@@ -75,13 +80,37 @@ impl Ports {
         })
     }
 
+    /// Returns the first port for the option `--port`, which defaults to `usual`.
+    pub(super) fn choose(
+        &self,
+        port: Option<Port>,
+        usual: u16,
+    ) -> Result<(u16, Reservation), Failure> {
+        let base = match port {
+            Some(Port::Auto) => return self.find(usual),
+            Some(Port::From(base)) => base,
+            None => usual,
+        };
+        Ok((base, self.reserve(base).unwrap_or_default()))
+    }
+
+    fn reserve(&self, base: u16) -> Result<Reservation, Failure> {
+        let address = SocketAddr::new(self.ip, base.saturating_add(STEP - 1));
+        self.check_one(Protocol::Udp, address)
+    }
+
     /// Returns a first port with which all front ends can start, `preferred` if possible.
-    pub(super) fn find(&self, preferred: u16) -> Result<u16, Failure> {
+    pub(super) fn find(&self, preferred: u16) -> Result<(u16, Reservation), Failure> {
         let others = (DEFAULT..u16::MAX - STEP).step_by(STEP.into());
         for base in [preferred].into_iter().chain(others) {
-            match self.check_with(base, &[HTTP_OFFSET, S3_OFFSET, REDIS_OFFSET]) {
+            // Probing binds a port for a moment, so only the holder of a range may probe it.
+            let found = self.reserve(base).and_then(|reservation| {
+                self.check_with(base, &[HTTP_OFFSET, S3_OFFSET, REDIS_OFFSET])?;
+                Ok((base, reservation))
+            });
+            match found {
                 Err(failure) if failure.status == Status::AddressInUse => {}
-                checked => return checked.map(|()| base),
+                found => return found,
             }
         }
         let message = format!(
@@ -107,10 +136,11 @@ impl Ports {
         Ok(())
     }
 
-    fn check_one(&self, protocol: Protocol, address: SocketAddr) -> Result<(), Failure> {
+    fn check_one(&self, protocol: Protocol, address: SocketAddr) -> Result<Reservation, Failure> {
         use io::ErrorKind::{AddrInUse, PermissionDenied};
-        let Err(error) = (self.probe)(protocol, address) else {
-            return Ok(());
+        let error = match (self.probe)(protocol, address) {
+            Ok(socket) => return Ok(socket),
+            Err(error) => error,
         };
         let (ip, port) = (address.ip(), address.port());
         if !matches!(error.kind(), AddrInUse | PermissionDenied) {
@@ -139,11 +169,11 @@ mod tests {
         Ports::new(probe, IP, nodes, false).expect("loopback")
     }
 
-    fn taken<const PORT: u16>(_: Protocol, address: SocketAddr) -> io::Result<()> {
+    fn taken<const PORT: u16>(_: Protocol, address: SocketAddr) -> io::Result<Reservation> {
         if address.port() == PORT {
             return Err(io::ErrorKind::AddrInUse.into());
         }
-        Ok(())
+        Ok(None)
     }
 
     #[test]
@@ -152,9 +182,15 @@ mod tests {
         let failure = three.check(DEFAULT).expect_err("taken");
         assert_eq!(failure.status, Status::AddressInUse);
         assert!(failure.message.contains("UDP port 7401 "), "{failure}");
-        assert_eq!(three.find(DEFAULT).ok(), Some(DEFAULT + STEP));
-        assert_eq!(three.find(9_000).ok(), Some(9_000));
-        assert_eq!(ports(taken::<7401>, 1).find(DEFAULT).ok(), Some(DEFAULT));
+        assert_eq!(
+            three.find(DEFAULT).ok().map(|it| it.0),
+            Some(DEFAULT + STEP)
+        );
+        assert_eq!(three.find(9_000).ok().map(|it| it.0), Some(9_000));
+        assert_eq!(
+            ports(taken::<7401>, 1).find(DEFAULT).ok().map(|it| it.0),
+            Some(DEFAULT)
+        );
         let full = ports(|_, _| Err(io::ErrorKind::AddrInUse.into()), 1);
         assert!(full.find(DEFAULT).is_err());
     }
@@ -171,8 +207,20 @@ mod tests {
         assert!(ports(taken::<7482>, 3).check(DEFAULT).is_err());
         for ports in [ports(taken::<7615>, 3), ports(taken::<7657>, 3)] {
             assert!(ports.check(DEFAULT).is_ok());
-            assert_eq!(ports.find(DEFAULT).ok(), Some(DEFAULT + STEP));
+            assert_eq!(
+                ports.find(DEFAULT).ok().map(|it| it.0),
+                Some(DEFAULT + STEP)
+            );
         }
+    }
+
+    #[test]
+    fn auto_avoids_a_cluster_whose_nodes_do_not_listen() {
+        // No other test uses this address.
+        let ports = Ports::new(probe, [127, 0, 78, 1].into(), 3, false).expect("loopback");
+        let (first, _held) = ports.find(DEFAULT).expect("free");
+        let (second, held) = ports.choose(Some(Port::Auto), DEFAULT).expect("free");
+        assert!(first.abs_diff(second) >= STEP && held.is_some());
     }
 
     #[test]
