@@ -20,6 +20,34 @@ def test_stale(dunlin_client):
         dunlin_client.put({KEY!r}, str(number))
     assert dunlin_client.get({KEY!r}, level="one") == b"99"
 """
+# Each defines `add`, which returns "done", "in doubt" or "refused".
+FAILING = {
+    "python": """
+def add(db):
+    try:
+        db.with_options(timeout=2).incr("n")
+    except dunlin.OutcomeUnknown:
+        return "in doubt"
+    except dunlin.Unavailable:
+        return "refused"
+    return "done"
+""",
+    "rust": """
+def add(_):
+    code = subprocess.call([os.environ["DUNLIN_PROGRAM"], "incr", "n"], stdout=sys.stderr)
+    return {0: "done", 5: "refused", 6: "in doubt"}[code]
+""",
+}
+COUNTING = """
+import dunlin, os, subprocess, sys
+db, count, missing = dunlin.Client(), 0, {("in doubt", 0), ("in doubt", 1), ("refused", 0)}
+for _ in range(5000):
+    answer, before, count = add(db), count, int(db.get("n", level="serial") or 0)
+    assert (answer, count - before) not in {("done", 0), ("refused", 1)} and count - before < 2
+    if not (missing := missing - {(answer, count - before)}):
+        sys.exit(0)
+sys.exit(f"never seen: {missing}")
+"""
 
 
 def start(folder: Path, *words: str, **variables: str) -> subprocess.Popen[str]:
@@ -66,7 +94,17 @@ def test_the_fixtures_meet_the_faults_and_the_timeline_marks_them(tmp_path: Path
     assert result["exit_code"] == 1 and result["stale_reads"] > 0 and result["lost_replies"] > 0
     page = (tmp_path / result["timeline"]).read_text()
     assert "stale read: read at level one" in page and "lost reply: HTTP" in page
+    assert "test_app.py::test_stale" in page and "contradict each other" not in page
+    assert "1 failed" in (tmp_path / result["timeline"]).with_name("output.log").read_text()
     assert "<img" not in page and "&lt;/script&gt;&lt;img src=x&gt;" in page
+
+
+@pytest.mark.parametrize("client", FAILING)
+def test_failed_calls_reach_the_application_and_are_true(tmp_path: Path, client: str) -> None:
+    (tmp_path / "app.py").write_text(FAILING[client] + COUNTING)
+    run = start(tmp_path, "--fail-calls", "--faults", "none", "--", sys.executable, "app.py")
+    result = json.loads(run.communicate()[0].splitlines()[-1])
+    assert result["exit_code"] == 0 and result["failed_calls"] >= 3
 
 
 def test_the_timeline_shows_the_items_of_a_transaction(tmp_path: Path) -> None:

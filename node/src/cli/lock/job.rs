@@ -81,15 +81,17 @@ impl End {
 
 impl Job {
     /// Starts the first of `words` with the others as its arguments, and these signals blocked.
+    /// Any pipes in `output` replace its stdout and stderr.
     pub(crate) fn start(
         words: &[OsString],
         variables: &[Variable],
         blocked: Mask,
+        output: [Option<io::PipeWriter>; 2],
     ) -> io::Result<Self> {
         let is_heir = !getpid().is_init()
             && descendants(getpid()).is_empty()
             && set_child_subreaper(Some(getpid())).is_ok();
-        let (reaper, reports) = reaper::start(words, variables, blocked)?;
+        let (reaper, reports) = reaper::start(words, variables, blocked, output)?;
         Ok(Self {
             reaper: Some(reaper),
             reports: BufReader::new(Receiver::from_owned_fd(reports.into())?).lines(),

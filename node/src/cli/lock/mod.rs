@@ -165,7 +165,7 @@ async fn run_to_end(common: &Common, task: &Lock) -> Result<End, Failure> {
             lock = Box::pin(acquire(client, task)) => lock?,
         };
         let token = [(TOKEN.into(), Some(lock.token().to_string().into()))];
-        let ended = match Job::start(&task.command, &token, signals.inherited) {
+        let ended = match Job::start(&task.command, &token, signals.inherited, [None, None]) {
             Ok(job) => supervise(job, &lock, &mut signals).await,
             Err(error) => {
                 say(&format!(

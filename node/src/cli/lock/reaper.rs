@@ -9,10 +9,10 @@
 
 use std::ffi::OsString;
 use std::fs::File;
-use std::io::{self, ErrorKind, PipeReader, Write};
+use std::io::{self, ErrorKind, PipeReader, PipeWriter, Write};
 use std::os::fd::{AsRawFd, RawFd};
 use std::os::unix::process::CommandExt;
-use std::process::Command;
+use std::process::{Command, Stdio};
 
 use nix::sys::signal::{self, SigSet};
 use rustix::io::{FdFlags, fcntl_setfd};
@@ -51,6 +51,7 @@ pub(super) fn start(
     words: &[OsString],
     variables: &[Variable],
     blocked: Mask,
+    [stdout, stderr]: [Option<PipeWriter>; 2],
 ) -> io::Result<(Pid, PipeReader)> {
     let (reader, writer) = io::pipe()?;
     fcntl_setfd(&writer, FdFlags::empty())?;
@@ -61,6 +62,8 @@ pub(super) fn start(
         words,
     };
     let mut reaper = orders.command(REAPER);
+    reaper.stdout(stdout.map_or_else(Stdio::inherit, Stdio::from));
+    reaper.stderr(stderr.map_or_else(Stdio::inherit, Stdio::from));
     for (name, value) in variables {
         match value {
             Some(value) => reaper.env(name, value),

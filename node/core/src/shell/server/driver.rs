@@ -287,9 +287,15 @@ impl Outbox for &Driver {
     }
 
     fn reply_client(&mut self, to: ReplyTo, reply: &ClientReply) {
-        if let Some(interceptor) = self.interceptor.get() {
-            interceptor.replied(to, reply);
-        }
+        let Some(interceptor) = self.interceptor.get() else {
+            return self.transport.reply_client(to, reply);
+        };
+        let replaced = interceptor.replacement(to).map(|outcome| ClientReply {
+            body: dunlin_protocol::message::ReplyBody::Outcome(outcome),
+            ..*reply
+        });
+        let reply = replaced.as_ref().unwrap_or(reply);
+        interceptor.replied(to, reply);
         self.transport.reply_client(to, reply);
     }
 

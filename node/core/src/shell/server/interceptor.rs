@@ -2,8 +2,8 @@
 
 use std::rc::Rc;
 
-use dunlin_protocol::NodeId;
 use dunlin_protocol::message::ClientReply;
+use dunlin_protocol::{NodeId, Outcome};
 
 use super::{Probe, Server};
 use crate::core::{Input, ReplyTo};
@@ -17,6 +17,10 @@ pub trait Interceptor {
     fn hold(&self, input: Input);
     /// Sees each reply to a client. It must not use a [`Probe`], because the node is busy.
     fn replied(&self, to: ReplyTo, reply: &ClientReply);
+    /// Returns the outcome that a client gets in place of the node's reply, if any.
+    fn replacement(&self, _to: ReplyTo) -> Option<Outcome> {
+        None
+    }
 }
 
 impl Server {

@@ -17,6 +17,7 @@ mod rules;
 mod runner;
 mod schedule;
 mod supervisor;
+mod transcript;
 
 use std::fs::File;
 

@@ -1,6 +1,6 @@
 //! [`Recording`]: the faults and requests of a run, and its timeline.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -13,7 +13,7 @@ use super::rules::{Ending, Request};
 
 /// Only the last requests are kept, because a test usually ends soon after its failure.
 pub(super) const MAX_REQUESTS: usize = 50_000;
-/// The same for the marks of stale reads, and of lost replies.
+/// The same for the marks of stale reads, of lost replies, and of failed calls.
 const MAX_NOTES: usize = 100;
 /// The lane of lost replies and cuts, which would hide the faults of single nodes.
 const CONNECTIONS: &str = "connections";
@@ -33,12 +33,14 @@ struct Log {
     total: usize,
 }
 
-/// A run's summary. Stale reads and lost replies are counted among the requests that were kept.
+/// A run's summary. Stale reads, lost replies and failed calls are counted among the requests that
+/// were kept.
 pub(super) struct Report {
     pub(super) timeline: Timeline,
     pub(super) requests: usize,
     pub(super) stale_reads: usize,
     pub(super) lost_replies: usize,
+    pub(super) failed_calls: usize,
     pub(super) crashes: usize,
 }
 
@@ -101,26 +103,28 @@ impl Recording {
         let lost = Vec::from_iter(
             (0..requests.len()).filter(|it| requests[*it].1.result == Ending::LostReply),
         );
-        let note = |what, it: &Operation| Note {
-            at: it.began,
-            text: format!("{what}: {} {}", it.asked, it.key),
-        };
+        // A refused write has several attempts.
+        let mut ids = BTreeSet::new();
+        let failed = Vec::from_iter((0..requests.len()).filter(|at| {
+            let id = requests[*at].1.failed_id.as_ref();
+            id.is_some_and(|id| ids.insert(id))
+        }));
+        let stale_reads = Vec::from_iter(stale.iter().map(|it| it[1]));
         let mut notes = crashes.clone();
-        notes.extend(
-            stale
-                .iter()
-                .rev()
-                .take(MAX_NOTES)
-                .map(|it| note("stale read", &operations[it[1]])),
-        );
-        notes.extend(
-            lost.iter()
-                .rev()
-                .take(MAX_NOTES)
-                .map(|it| note("lost reply", &operations[*it])),
-        );
-        for [_, read] in &stale {
-            operations[*read].answered += " (stale)";
+        for (what, marked) in [
+            ("stale read", &stale_reads),
+            ("lost reply", &lost),
+            ("failed call", &failed),
+        ] {
+            let last = marked.iter().rev().take(MAX_NOTES);
+            notes.extend(last.map(|at| &operations[*at]).map(|it| Note {
+                at: it.began,
+                text: format!("{what}: {} {}", it.asked, it.key),
+            }));
+        }
+        for [write, read] in stale {
+            let missed = format!(" (stale: it missed {})", operations[write].asked);
+            operations[read].answered += &missed;
         }
         let timeline = Timeline {
             length: self.now(),
@@ -131,12 +135,6 @@ impl Recording {
             clients: (1..=nodes)
                 .map(|it| format!("requests at node {it}"))
                 .collect(),
-            contradiction: stale
-                .last()
-                .into_iter()
-                .flatten()
-                .map(|it| operations[*it].clone())
-                .collect(),
             operations,
             faults: faults.into_values().collect(),
             notes,
@@ -145,8 +143,9 @@ impl Recording {
         Report {
             timeline,
             requests: total,
-            stale_reads: stale.len(),
+            stale_reads: stale_reads.len(),
             lost_replies: lost.len(),
+            failed_calls: failed.len(),
             crashes: crashes.len(),
         }
     }

@@ -1,10 +1,13 @@
 //! What the supervisor and a node tell each other, as lines of JSON. Both run the same binary.
 
 use std::collections::BTreeMap;
+use std::fs::File;
+use std::io::{Seek, Write};
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use dunlin_protocol::SplitMix;
 use serde::{Deserialize, Serialize};
 
 use super::fault::Fault;
@@ -25,12 +28,35 @@ pub(super) struct Rules {
     /// Chooses the requests that a fault with a `rate` hits.
     pub(super) seed: u64,
     pub(super) is_recorded: bool,
+    /// Whether some writes end in doubt, and some are refused.
+    pub(super) fails_calls: bool,
 }
 
 impl Rules {
     /// Returns the file whose length counts an event of a fault.
     pub(super) fn counter(&self, event: &str, fault: u64) -> PathBuf {
         self.counters.join(format!("{event}-{fault}"))
+    }
+
+    /// Counts an event at all nodes together, and returns its number. Appends are atomic.
+    pub(super) fn count(&self, event: &str, fault: u64) -> u64 {
+        let count = || {
+            let path = self.counter(event, fault);
+            let mut file = File::options().create(true).append(true).open(path)?;
+            file.write_all(b".")?;
+            file.stream_position()
+        };
+        count().unwrap_or_else(|error| {
+            tracing::warn!(%error, fault, "cannot count a request");
+            u64::MAX
+        })
+    }
+
+    /// Returns a random number for a fault's next request. It follows from the requests' order, so
+    /// a sequential test meets the same faults when its seed is repeated.
+    pub(super) fn draw(&self, fault: u64) -> u64 {
+        let of_fault = SplitMix::new(SplitMix::new(self.seed).draw() ^ fault).draw();
+        SplitMix::new(of_fault ^ self.count("requests", fault)).draw()
     }
 
     /// Returns the newest fault of a kind at a node. It replaces older ones while it lasts.
@@ -62,6 +88,8 @@ pub(super) struct Request {
     pub(super) asked: String,
     pub(super) answered: String,
     pub(super) result: Ending,
+    /// The id of a write that `--fail-calls` has failed.
+    pub(super) failed_id: Option<String>,
 }
 
 #[derive(Clone, Default, PartialEq, Debug, Serialize, Deserialize)]

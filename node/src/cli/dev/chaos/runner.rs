@@ -22,6 +22,7 @@ use super::order::Kind;
 use super::report::{MAX_REQUESTS, Recording, Report};
 use super::schedule::Schedule;
 use super::supervisor::{Call, Supervisor};
+use super::transcript::{Transcript, excerpt};
 use super::{Api, environment};
 use crate::cli::dev::layout::{Layout, cannot, store};
 use crate::cli::dev::ports::Ports;
@@ -44,13 +45,14 @@ const PORT_ATTEMPTS: usize = 10;
 /// are cleared.
 ///
 /// Faults begin before the command does. The exit code is the command's. A failure leaves a
-/// timeline and the nodes' logs. A seed repeats the schedule of faults, but not the exact timing.
+/// timeline, the command's output and the nodes' logs. A seed repeats the schedule of faults, but
+/// not the exact timing.
 ///
 /// With --json, each seed prints an object after the output of its command.
 #[derive(clap::Args, Debug)]
 #[command(after_help = "\
 Examples:
-  dunlin chaos run --seeds 0..20 -- pytest
+  dunlin chaos run --fail-calls --seeds 0..20 -- pytest
   dunlin chaos run --seed 7 --faults lag,lose-reply -- npm test
   dunlin chaos run --nodes 6 --regions eu,us,ap -- go test -count=1 ./...")]
 pub(crate) struct Run {
@@ -63,6 +65,9 @@ pub(crate) struct Run {
     /// The faults to inject, separated by commas, or `none` [default: all]
     #[arg(long, value_name = "NAMES", value_delimiter = ',')]
     faults: Vec<String>,
+    /// End about 5% of the writes in doubt and refuse 1%, so that errors reach your application
+    #[arg(long)]
+    fail_calls: bool,
     /// Also fail majorities. They may include node 1, which S3 and Redis clients use
     #[arg(long)]
     break_quorum: bool,
@@ -150,7 +155,7 @@ pub(super) async fn run(run: &Run, output: &mut Output) -> Result<u8, Failure> {
                 run.nodes.unwrap_or(3),
                 false,
             )?;
-            dev.port = Some(Port::From(ports.find(port as u16)?));
+            dev.port = Some(Port::From(ports.find(port as u16)?.0));
             match Box::pin(run.try_seed(seed, &dev, &mut interruptions, output)).await {
                 Err(it) if it.status == Status::AddressInUse && attempt < PORT_ATTEMPTS => {}
                 Ok(0) => break,
@@ -196,20 +201,20 @@ impl Run {
             .await;
         processes.kill().await;
         let (code, report) = tested?;
-        if let Some(report) = report {
-            self.tell(seed, code, report, &layout, output);
+        if let Some((report, printed)) = report {
+            self.tell(seed, code, report, &printed, &layout, output);
         }
         Ok(code)
     }
 
-    /// Returns the exit code, with a report if the command was started.
+    /// Returns the exit code, with a report and the command's output if that was started.
     async fn test(
         &self,
         seed: u64,
         layout: &Layout,
         processes: &mut Processes,
         interruptions: &mut Interruptions,
-    ) -> Result<(u8, Option<Report>), Failure> {
+    ) -> Result<(u8, Option<(Report, Vec<u8>)>), Failure> {
         let api = Api::open(layout)?;
         let variables = environment::changes(layout, &api.url()).ok_or_else(|| {
             Failure::new(
@@ -226,6 +231,7 @@ impl Run {
         let (recording, begun) = (Recording::start(), Notify::new());
         let (mut supervisor, handle) = Supervisor::new(layout, processes, Some(recording.clone()));
         supervisor.rules.seed = seed;
+        supervisor.rules.fails_calls = self.fail_calls;
         let schedule = Schedule {
             random: SplitMix::new(seed),
             kinds: self.kinds()?,
@@ -238,8 +244,10 @@ impl Run {
                 signal = interruptions.next() => return Ok((code_of(signal), None)),
                 () = begun.notified() => {}
             }
-            let mut job = Job::start(&self.command, &variables, Mask::default())
-                .map_err(|error| Failure::local(format!("cannot start the command: {error}")))?;
+            let unstarted = |error| Failure::local(format!("cannot start the command: {error}"));
+            let (transcript, pipes) = Transcript::start().map_err(unstarted)?;
+            let mut job =
+                Job::start(&self.command, &variables, Mask::default(), pipes).map_err(unstarted)?;
             let code = tokio::select! {
                 biased;
                 signal = interruptions.next() => {
@@ -255,7 +263,8 @@ impl Run {
             job.leave();
             // At worst, the timeline lacks the last requests.
             let _ = timeout(GRACE, handle.call(Call::Flush)).await;
-            Ok((code, Some(recording.report(layout.nodes.len()))))
+            let report = recording.report(layout.nodes.len());
+            Ok((code, Some((report, transcript.finish().await))))
         };
         tokio::select! {
             biased;
@@ -267,12 +276,21 @@ impl Run {
     }
 
     /// Prints how a seed has ended. No error here may replace the command's exit code.
-    fn tell(&self, seed: u64, code: u8, report: Report, layout: &Layout, output: &mut Output) {
+    fn tell(
+        &self,
+        seed: u64,
+        code: u8,
+        report: Report,
+        printed: &[u8],
+        layout: &Layout,
+        output: &mut Output,
+    ) {
         let Report {
             mut timeline,
             requests,
             stale_reads,
             lost_replies,
+            failed_calls,
             crashes,
         } = report;
         let faults = timeline.faults.len();
@@ -281,9 +299,12 @@ impl Run {
         } else {
             ",".to_owned()
         };
-        let counts = format!(
+        let mut counts = format!(
             "faults: {faults}, requests: {requests}{scope} stale reads: {stale_reads}, lost replies: {lost_replies}"
         );
+        if self.fail_calls {
+            counts += &format!(", failed calls: {failed_calls}");
+        }
         let verdict = match code {
             129 | 130 | 143 => format!("seed {seed} was interrupted"),
             0 => format!("seed {seed} passed"),
@@ -296,18 +317,29 @@ impl Run {
                 "warning: the command has read or written no single key here: check that it uses DUNLIN_URL, DUNLIN_CONTEXT, REDIS_URL or AWS_ENDPOINT_URL",
             );
         }
+        let is_last = self.seeds.as_ref().is_none_or(|it| *it.end() == seed);
+        if code == 0 && requests > 0 && failed_calls == 0 && self.fail_calls {
+            say("note: no call has failed: --fail-calls needs more writes, outside of batches");
+        } else if code == 0 && requests > 0 && is_last && faults > 0 && !self.fail_calls {
+            say(
+                "note: no call was made to fail, and Dunlin's clients retry through the other faults: add --fail-calls to test your error handling",
+            );
+        }
         if crashes > 0 {
             say(
                 "warning: a node has ended without a fault, which may be a bug in Dunlin: its log is beside the timeline",
             );
         }
         timeline.title = format!("dunlin chaos run, seed {seed}");
-        timeline.failure = format!("The command ended with exit code {code}\n{counts}");
+        timeline.failure = format!(
+            "The command ended with exit code {code}\n{}\n\n{counts}",
+            excerpt(printed)
+        );
         timeline.repeat = self.repeat(seed);
         let mut page = None;
         if code != 0 || crashes > 0 {
             say(&format!("repeat it with: {}", timeline.repeat));
-            match self.save(seed, &timeline.html(), layout) {
+            match self.save(seed, &timeline.html(), printed, layout) {
                 Ok(file) => say(&format!(
                     "timeline: {}",
                     page.insert(file.display().to_string())
@@ -320,7 +352,7 @@ impl Run {
                 "code": if code == 0 { "OK" } else { "COMMAND_FAILED" }, "message": verdict,
                 "seed": seed, "exit_code": code, "faults": faults, "requests": requests,
                 "stale_reads": stale_reads, "lost_replies": lost_replies, "crashes": crashes,
-                "repeat": timeline.repeat, "timeline": page,
+                "failed_calls": failed_calls, "repeat": timeline.repeat, "timeline": page,
             });
             let _ = output
                 .json(&object.to_string())
@@ -328,12 +360,19 @@ impl Run {
         }
     }
 
-    fn save(&self, seed: u64, page: &str, layout: &Layout) -> Result<PathBuf, Failure> {
+    fn save(
+        &self,
+        seed: u64,
+        page: &str,
+        printed: &[u8],
+        layout: &Layout,
+    ) -> Result<PathBuf, Failure> {
         let folder = self.out.join(format!("seed-{seed}"));
         dunlin_durable::create_folders(&folder, 0o777)
             .map_err(|e| cannot("create", &folder, &e))?;
         let file = folder.join("timeline.html");
         store(&file, page.as_bytes())?;
+        store(&folder.join("output.log"), printed)?;
         for node in &layout.nodes {
             let log = fs::read(&node.log).map_err(|e| cannot("read", &node.log, &e))?;
             store(&folder.join(format!("n{}.log", node.id)), &log)?;
@@ -360,6 +399,7 @@ impl Run {
             words.extend(value.into_iter().flat_map(|it| [flag.to_owned(), it]));
         }
         let flags = [
+            ("--fail-calls", self.fail_calls),
             ("--break-quorum", self.break_quorum),
             ("--redis-split", self.redis_split),
             ("--", true),

@@ -1,7 +1,6 @@
 //! Lost replies and cut connections at the HTTP, S3 and Redis front ends.
 
-use std::fs::File;
-use std::io::{self, Seek, Write};
+use std::io;
 use std::pin::Pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, ready};
@@ -10,7 +9,6 @@ use std::time::Duration;
 use dunlin_client::boxed;
 use dunlin_front::{Connection, Disruption, Gate, Handler, Stream};
 use dunlin_node::since_epoch;
-use dunlin_protocol::SplitMix;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, timeout_at};
@@ -135,41 +133,11 @@ impl Strike {
 }
 
 impl Saboteur {
-    /// Counts an event at all nodes together, and returns its number. Appends are atomic.
-    fn count(&self, event: &str, fault: u64) -> u64 {
-        let path = self.control.rules.borrow().counter(event, fault);
-        let count = || {
-            let mut file = File::options().create(true).append(true).open(&path)?;
-            file.write_all(b".")?;
-            file.stream_position()
-        };
-        count().unwrap_or_else(|error| {
-            tracing::warn!(%error, fault, "cannot count a request");
-            u64::MAX
-        })
-    }
-
     /// Returns whether a fault is in force and has hits left, and uses one.
     fn may_hit(&self, fault: u64) -> bool {
-        let limit = self
-            .control
-            .rules
-            .borrow()
-            .faults
-            .get(&fault)
-            .map(|it| it.count);
-        limit.is_some_and(|limit| limit.is_none_or(|it| self.count("hits", fault) <= it.into()))
-    }
-
-    /// Returns whether the next request is among a fault's share. The choice follows from the
-    /// requests' order, so a sequential test loses the same replies when its seed is repeated.
-    fn is_chosen(&self, fault: u64, rate: f64) -> bool {
-        let seed = self.control.rules.borrow().seed;
-        let random = || {
-            let of_fault = SplitMix::new(SplitMix::new(seed).draw() ^ fault).draw();
-            SplitMix::new(of_fault ^ self.count("requests", fault)).draw()
-        };
-        rate >= 1.0 || (random() as f64) < rate * u64::MAX as f64
+        let rules = self.control.rules.borrow();
+        let limit = rules.faults.get(&fault).map(|it| it.count);
+        limit.is_some_and(|limit| limit.is_none_or(|it| rules.count("hits", fault) <= it.into()))
     }
 
     fn fuse(&self) -> MutexGuard<'_, Option<Fuse>> {
@@ -206,7 +174,7 @@ impl Gate for Saboteur {
                 && it
                     .only
                     .is_none_or(|only| (only == Access::Writes) == is_write)
-                && self.is_chosen(**id, it.rate)
+                && (it.rate >= 1.0 || (rules.draw(**id) as f64) < it.rate * u64::MAX as f64)
         });
         let (id, fault) = chosen.find(|(id, fault)| {
             if let Some(bytes_left) = fault.after {

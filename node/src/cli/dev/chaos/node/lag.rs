@@ -1,7 +1,7 @@
 //! [`Lag`]: holds back what would bring a replica up to date, while it answers reads at once.
 //!
 //! Delayed packets would give no stale read, because coordinators avoid slow replicas. This is also
-//! where the node's thread takes in new rules.
+//! where the node's thread takes in new rules, and where requests are recorded and failed.
 
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
@@ -13,11 +13,12 @@ use dunlin_protocol::message::{
     ClientReply, ClientRequest, PeerReplyBody, PeerRequest, RegisterCall, RepairReply,
 };
 use dunlin_protocol::register::RegisterRequest;
-use dunlin_protocol::{Action, Level, Mutation, NodeId, Operation};
+use dunlin_protocol::{Action, Epoch, Level, Mutation, NodeId, Operation, Outcome};
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep};
 
 use super::Control;
+use super::failures::Failures;
 use super::recorder::Recorder;
 use crate::cli::dev::chaos::order::Kind;
 
@@ -35,6 +36,9 @@ struct Lag {
     control: Control,
     probe: Probe,
     recorder: Recorder,
+    failures: Failures,
+    /// Whether the input that was just wanted is a write that must not run.
+    is_dropped: Cell<bool>,
     revision: Cell<u64>,
     held: RefCell<VecDeque<Held>>,
     held_bytes: Cell<usize>,
@@ -55,6 +59,8 @@ pub(super) fn install(control: Control, server: &Server) {
         recorder: Recorder::new(control.clone(), server.probe()),
         control,
         probe: server.probe(),
+        failures: Failures::default(),
+        is_dropped: Cell::default(),
         revision: Cell::default(),
         held: RefCell::default(),
         held_bytes: Cell::default(),
@@ -102,10 +108,17 @@ impl Interceptor for Lag {
                 engine.feign_full_disk(rules.at(rules.node, Kind::DiskFull).is_some());
             }
         }
+        let is_new = !self.is_delivering.take();
         match input {
             Input::ClientRequest {
                 reply_to, request, ..
-            } if rules.is_recorded => self.recorder.begin(*reply_to, request),
+            } if rules.is_recorded => {
+                self.recorder.begin(*reply_to, request);
+                if is_new && self.failures.begin(&rules, *reply_to, request) {
+                    self.is_dropped.set(true);
+                    return true;
+                }
+            }
             // Messages are lost with their connection.
             Input::PeerLost { node } => {
                 let mut held = self.held.borrow_mut();
@@ -114,12 +127,17 @@ impl Interceptor for Lag {
             }
             _ => {}
         }
-        !self.is_delivering.take()
-            && rules.at(rules.node, Kind::Lag).is_some()
-            && replication(input).is_some()
+        is_new && rules.at(rules.node, Kind::Lag).is_some() && replication(input).is_some()
     }
 
-    fn hold(&self, input: Input) {
+    fn hold(&self, mut input: Input) {
+        if self.is_dropped.take()
+            && let Input::ClientRequest { request, .. } = &mut input
+        {
+            // A harmless request gets the reply that the failure replaces.
+            *request = ClientRequest::Topology { epoch: Epoch(0) };
+            return self.probe.deliver(input);
+        }
         let (from, bytes) = replication(&input).expect("it was wanted");
         let (since, bytes) = (Instant::now(), bytes + MESSAGE_BYTES);
         self.held.borrow_mut().push_back(Held {
@@ -137,6 +155,10 @@ impl Interceptor for Lag {
 
     fn replied(&self, to: ReplyTo, reply: &ClientReply) {
         self.recorder.end(to, &reply.body);
+    }
+
+    fn replacement(&self, to: ReplyTo) -> Option<Outcome> {
+        self.failures.end(to)
     }
 }
 

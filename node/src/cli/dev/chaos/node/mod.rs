@@ -4,6 +4,7 @@
 
 mod connections;
 mod disk;
+mod failures;
 mod lag;
 mod network;
 mod recorder;

@@ -12,7 +12,7 @@ use dunlin_protocol::{
 };
 use dunlin_protocol::{OpId, Task};
 
-use super::Control;
+use super::{Control, failures};
 use crate::cli::dev::chaos::rules::{Ending, Request};
 
 /// Keys and values are cut to this length.
@@ -32,6 +32,8 @@ struct Open {
     operations: Vec<Option<Request>>,
     /// Whether it sends a transaction, or asks for the outcome of one.
     is_transaction: bool,
+    /// The id of a single operation.
+    id: OpId,
 }
 
 /// Returns bytes as a short text.
@@ -62,10 +64,10 @@ impl Recorder {
     }
 
     pub(super) fn begin(&self, reply_to: ReplyTo, request: &ClientRequest) {
-        let mut is_transaction = false;
+        let (mut is_transaction, mut id) = (false, OpId::default());
         let mut expand = |operation: &Operation, consistency| {
             let task = Task::of(&operation.key, &operation.action);
-            is_transaction = task.transaction().is_some();
+            (is_transaction, id) = (task.transaction().is_some(), operation.op_id);
             let Task::Transact(id, request) = task else {
                 return vec![self.describe(operation, consistency)];
             };
@@ -90,6 +92,7 @@ impl Recorder {
             Open {
                 operations,
                 is_transaction,
+                id,
             },
         );
     }
@@ -216,6 +219,9 @@ impl Recorder {
                 },
                 _ => continue,
             };
+            if matches!(reply, ReplyBody::Outcome(it) if it.message == failures::MESSAGE) {
+                request.failed_id = Some(open.id.to_string());
+            }
             request.ended = since_epoch();
             self.control.record(request);
         }
