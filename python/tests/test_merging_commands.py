@@ -99,3 +99,10 @@ def test_exports_and_backups_keep_cells_and_ttls(run: Run, cluster: Cluster) -> 
         assert "line 1: cannot store `plain`" in run(f"import -{option}", rows, code=2)
         assert "merging" in run(f"import {cluster.nodes[0].redis_url}{option}", code=2)
     assert cells("cells") == before
+
+
+@pytest.mark.parametrize("verb", ["add", "remove", "contains", "items", "delete"])
+def test_a_set_command_that_stores_a_key_says_so(cluster: Cluster, verb: str) -> None:
+    words = [cluster.program, "set", verb, "online"]
+    ran = subprocess.run(words, env=cluster.environment, capture_output=True, text=True, check=True)
+    assert f"this is `dunlin put {verb}`" in ran.stderr

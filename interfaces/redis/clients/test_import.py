@@ -2,6 +2,7 @@
 
 import json
 import os
+import socket
 import subprocess
 from collections.abc import Iterator
 from typing import Any
@@ -78,6 +79,18 @@ def test_mistakes_are_explained_without_the_password(cluster: Cluster, valkey: i
     ]:
         ran = run(cluster, *words.split())
         assert ran.returncode and expected in ran.stderr and "secret" not in ran.stderr
+
+
+def test_a_replica_without_its_primary_is_named(
+    cluster: Cluster, valkey: int, source: redis.Redis
+) -> None:
+    url = f"redis://{HOST}:{valkey}/3"
+    assert "replica" not in run(cluster, url, "--dry-run").stderr
+    with socket.create_server((HOST, 0)) as silent:
+        source.replicaof(*silent.getsockname()[:2])
+        told = run(cluster, url, "--dry-run").stderr
+        source.replicaof("NO", "ONE")
+    assert "link to its primary is down" in told
 
 
 def test_import_over_tls(cluster: Cluster, urls: list[str]) -> None:

@@ -2,10 +2,12 @@
 
 use std::ffi::OsString;
 
-use clap::FromArgMatches;
 use clap::error::{ContextKind, ErrorKind};
+use clap::{FromArgMatches, Subcommand};
 
 use super::args::{Args, RawTask};
+use crate::cli::data::collection::RawSet;
+use crate::cli::terminal::output::say;
 
 /// Parses a command line. If it fits both meanings of `set`, the result has both.
 pub(crate) fn parse(typed: &[OsString]) -> Result<Args, clap::Error> {
@@ -25,7 +27,16 @@ pub(crate) fn parse(typed: &[OsString]) -> Result<Args, clap::Error> {
                 ..
             }),
         ) => args.set_as_put = Some(put),
-        (Err(_), Ok(args)) => return Ok(args),
+        (Err(_), Ok(args)) => {
+            if let RawTask::Put(put) = &args.task
+                && let Some(verb) = put.key.to_str().filter(|it| RawSet::has_subcommand(it))
+            {
+                say(&format!(
+                    "note: this is `dunlin put {verb}`. For a set, see `dunlin set {verb} --help`"
+                ));
+            }
+            return Ok(args);
+        }
         (Err(own), Err(of_put))
             if own.kind() == ErrorKind::InvalidSubcommand
                 && own.get(ContextKind::SuggestedSubcommand).is_none() =>

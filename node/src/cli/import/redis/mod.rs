@@ -95,6 +95,10 @@ impl Keys {
             if line == "cluster_enabled:1" {
                 notes.push("this is one shard of a cluster. Import each primary".to_owned());
             }
+            if line == "master_link_status:down" {
+                let note = "this replica's link to its primary is down, so its data may be stale or missing. Import the primary";
+                notes.push(note.to_owned());
+            }
             match line
                 .strip_prefix("db")
                 .and_then(|it| it.split_once(":keys="))
