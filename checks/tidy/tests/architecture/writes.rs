@@ -30,10 +30,7 @@ const EXCEPTIONS: &[(&str, &str)] = &[
     // A log, a pipe, and what is deleted at the end.
     ("node/src/cli/dev/processes.rs", "OpenOptions"),
     ("node/src/cli/lock/reaper.rs", "File::options"),
-    (
-        "node/src/cli/dev/chaos/node/connections.rs",
-        "File::options",
-    ),
+    ("node/src/cli/dev/chaos/rules.rs", "File::options"),
     ("node/src/cli/dev/mod.rs", "tempfile::"),
     ("node/src/daemon/check/disk.rs", "tempfile::"),
 ];

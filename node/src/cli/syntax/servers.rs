@@ -38,7 +38,7 @@ pub(crate) struct RawDev {
     /// Folder of the cluster [default: a temporary folder, deleted on exit]
     #[arg(long, value_name = "DIR")]
     pub(crate) data: Option<PathBuf>,
-    /// Port of the first node, or `auto` to reserve free ports. The other nodes use consecutive ports
+    /// Port of the first node, or `auto` to find free ports. The other nodes use consecutive ports
     /// [default: 7400, or the port of the cluster in DIR]
     #[arg(long, value_name = "PORT")]
     pub(crate) port: Option<String>,
