@@ -124,13 +124,16 @@ def test_a_retry_leaves_the_other_keyspace_alone(
         proxy.intercept = lambda _: None
         request.send_copy()
         swap(keyspace, restored)
+        # This makes a front end learn of the rename.
+        restored.contents()
         return b""
 
     proxy.intercept = lose_the_first_response
     items = [command("delete", key="k"), command("get", key="other")]
     answer = db.ask(op, level="quorum", **({"items": items} if op == "batch" else {"key": "k"}))
     answer = answer["ok"][0] if isinstance(answer.get("ok"), list) else answer
-    assert "ok" in answer or db.is_in_doubt(answer), answer
+    is_pinned = op == "batch" or db.language.name == "python"
+    assert "ok" in answer or (is_pinned and db.is_in_doubt(answer)), answer
     assert (keyspace.contents(), restored.contents()) == ({}, {b"k": b"restored"})
 
 

@@ -35,7 +35,7 @@ func (c *Client) begin(ctx context.Context) *call {
 		timeout = min(timeout, time.Until(deadline))
 	}
 	return &call{
-		client:      c.pinned(),
+		client:      c,
 		ctx:         ctx,
 		deadline:    time.Now().Add(timeout),
 		attemptTime: min(timeout/5, maxFirstAttempt),

@@ -91,6 +91,10 @@ func (l *Lock) Release(ctx context.Context) error {
 	// ctx may derive from the lock's context, which ends here.
 	l.cancel(nil)
 	_, err := l.post(l.begin(context.WithoutCancel(ctx)), "release", fields{"token": l.token}, 0)
+	if errors.Is(err, ErrUnknownKeyspace) {
+		// The lock is lost with its keyspace's name.
+		return nil
+	}
 	return err
 }
 

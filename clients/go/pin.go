@@ -8,6 +8,7 @@ import (
 const keyspaceIDHeader = "Dunlin-Keyspace-Id"
 
 // A pin keeps all requests of a call in one keyspace, even if its name is given to another one.
+// Single reads and writes have none: a node finds a retried write in the renamed keyspace.
 type pin struct {
 	mu       sync.Mutex
 	id       string
@@ -26,6 +27,9 @@ func (c *Client) pinned() *Client {
 
 // offer sets the id, unless there is one.
 func (p *pin) offer(id string) {
+	if p == nil {
+		return
+	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.id = cmp.Or(p.id, id)
@@ -33,6 +37,9 @@ func (p *pin) offer(id string) {
 
 // use counts a request, and returns the id for it.
 func (p *pin) use() string {
+	if p == nil {
+		return ""
+	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.requests++
@@ -41,6 +48,9 @@ func (p *pin) use() string {
 
 // release handles keyspace_changed. It reports whether the call has done nothing, and starts over.
 func (p *pin) release() bool {
+	if p == nil {
+		return false
+	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.requests > 1 {

@@ -168,6 +168,8 @@ func (w *Watch) follow(stream *eventStream) error {
 				round = 0
 			}
 		} else {
+			// A node decides whether the token fits the keyspace.
+			w.client.pin = &pin{}
 			k := w.client.begin(w.ctx)
 			if stream, _ = w.connect(k); stream != nil {
 				continue
@@ -218,6 +220,7 @@ func (w *Watch) deliver(stream *eventStream) *failure {
 func (w *Watch) fetch(announced Entry) (_ Change, f *failure) {
 	for _, level := range []Level{"", All, Quorum} {
 		k := w.client.At(level).begin(w.ctx)
+		k.isExempt = true
 		entry, _, err := k.get(announced.Key)
 		if err == nil && (level == All || entry.Version >= announced.Version) {
 			return Change{ChangePut, entry}, nil

@@ -130,3 +130,15 @@ def test_a_watch_leaves_an_isolated_node_only_for_a_better_one(
     monkeypatch.setattr("dunlin._core.watch._STALE", 0.05, raising=False)
     asyncio.run(main())
     assert len(watched) == len(set(watched)) == (2 if other_status == 200 else 1)
+
+
+def test_threads_beyond_the_limit_wait_within_their_timeout(cluster: Cluster, db: Client) -> None:
+    with cluster.client(db.keyspace, max_calls=1) as limited:
+
+        def change(_: bytes | None) -> str:
+            with pytest.raises(dunlin.Unavailable, match="OVERLOADED"):
+                limited.with_options(timeout=0.2).put("never", "v")
+            return "v"
+
+        limited.update("k", change)
+        assert (limited.get("k"), limited.get("never")) == (b"v", None)

@@ -188,7 +188,7 @@ export class Keyspace {
   /** Watches a key or a prefix. Resolves once the watch covers all later writes. */
   watch(options: WatchOptions): Promise<Watch> {
     warnOfOthers("watch", options, `${CALL} key prefix initial keysOnly resume onSynced`);
-    return Watch.start(pinned(this.#scope), options);
+    return Watch.start(this.#scope, options);
   }
 
   /** Acquires a lock, or returns `null` if it is still taken after `wait`. */

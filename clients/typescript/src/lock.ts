@@ -65,8 +65,16 @@ export class Lock {
     this.#end(new DunlinError("CANCELLED", "the lock was released"));
     warnOfOthers("release", options, CALL);
     const { name, token } = this.#grant;
-    if (wasHeld) await notify(new Call(this.#scope, options), "release", { name, token });
-    else withdraw(this.#scope, { name, token });
+    if (!wasHeld) {
+      withdraw(this.#scope, { name, token });
+      return;
+    }
+    try {
+      await notify(new Call(this.#scope, options), "release", { name, token });
+    } catch (error) {
+      // The lock is lost with its keyspace's name.
+      if (!hasCode(error, "UNKNOWN_KEYSPACE")) throw error;
+    }
   }
 
   [Symbol.asyncDispose](): Promise<void> {
@@ -93,7 +101,8 @@ export class Lock {
         const sentAt = await notify(call, "renew", { name, token });
         if (this.#check()) this.#grant.sentAt = sentAt;
       } catch (error) {
-        if (isTransient(error)) await sleep(backoff(0, lease / 10), signal);
+        if (isTransient(error) || hasCode(error, "OUTCOME_UNKNOWN"))
+          await sleep(backoff(0, lease / 10), signal);
         else this.#lose({ cause: error });
       }
     }

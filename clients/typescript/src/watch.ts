@@ -3,6 +3,7 @@ import { cancelled, invalid } from "./errors.js";
 import { Call } from "./link/call.js";
 import { events, type ServerEvent } from "./link/events.js";
 import type { Scope } from "./link/link.js";
+import { Pin } from "./link/pin.js";
 import type { Response } from "./link/response.js";
 import { backoff, Failure, isTransient } from "./link/retry.js";
 import { onAbort, sleep } from "./link/waiting.js";
@@ -39,7 +40,7 @@ interface Stream {
 
 /** Changes, for `for await`. A watch resumes through outages, and closes when the loop ends. */
 export class Watch implements AsyncIterable<Change> {
-  readonly #scope: Scope;
+  #scope: Scope;
   readonly #options: WatchOptions;
   readonly #closed = new AbortController();
   #changes!: AsyncGenerator<Change, void>;
@@ -98,6 +99,8 @@ export class Watch implements AsyncIterable<Change> {
 
   #connect(): Promise<Stream> {
     const { key, prefix, initial, keysOnly } = this.#options;
+    // A node decides whether the token fits the keyspace. Large values come from the stream's.
+    this.#scope = { ...this.#scope, pin: new Pin() };
     const call = this.#call();
     const path = call.path("watch", key === undefined ? key : keyBytes(key));
     const { collection } = this.#scope;

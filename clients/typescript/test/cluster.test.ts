@@ -12,10 +12,13 @@ test("a missing binary names the way out", async () => {
 
 test("the package loads as CommonJS", () => {
   const require = createRequire(import.meta.url);
-  for (const name of ["dunlin-client", "dunlin-client/testing"]) {
-    assert.match(require.resolve(name), /cjs/);
-    assert.notDeepEqual(Object.keys(require(name) as object), []);
-  }
+  const clusterIn = (name: string) => (require(name) as { Cluster: unknown }).Cluster;
+  assert.equal(typeof clusterIn("../cjs/testing/index.js"), "function");
+  // Where `require` can load modules, it gets the same classes as `import`.
+  assert.equal(
+    clusterIn("dunlin-client/testing") === Cluster,
+    "require_module" in process.features && process.features.require_module,
+  );
 });
 
 test("a cluster", { timeout: 120_000 }, async (t) => {

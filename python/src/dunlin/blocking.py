@@ -8,6 +8,7 @@ import io
 import ssl
 import threading
 from collections.abc import Callable, Coroutine, Iterator, Sequence
+from dataclasses import replace
 from datetime import timedelta
 from typing import Any, Concatenate, ParamSpec, Self, TypeVar, Unpack
 
@@ -15,7 +16,7 @@ import httpx
 
 from . import _settings
 from ._base import BaseClient, described
-from ._core import forms, operations, transactions
+from ._core import forms, operations, queueing, transactions
 from ._core.download import Download
 from ._core.forms import Key, Level, Value
 from ._core.hooks import Hooks
@@ -26,7 +27,7 @@ from ._core.scan import Scan, ScanOptions
 from ._core.scope import Scope
 from ._core.watch import Feed
 from ._drivers.blocking import BlockingIo, run
-from .errors import LockLost
+from .errors import LockLost, invalid
 from .merging import Map, Set
 from .results import Attempt, Entry, Event
 
@@ -38,7 +39,19 @@ def _method(
     operation: Callable[Concatenate[Scope, P], Coroutine[Any, Any, T]],
 ) -> Callable[Concatenate[Client, P], T]:
     def method(self: Client, /, *args: P.args, **kwargs: P.kwargs) -> T:
-        return run(operation(self._scope.begin(), *args, **kwargs))
+        scope = self._scope.begin()
+        if self._places is None:
+            return run(operation(scope, *args, **kwargs))
+        places, began = self._places.get(), self._io.now()
+        wait = min(scope.timeout * (1 - queueing.RESERVE), threading.TIMEOUT_MAX)
+        has_place = places.acquire(timeout=wait)
+        try:
+            # Without a place every request fails, which each operation reports in its own way.
+            queued = queueing.Queued(self._io.now() - began, not has_place)
+            return run(operation(replace(scope, queued=queued), *args, **kwargs))
+        finally:
+            if has_place:
+                places.release()
 
     return described(method, operation)
 
@@ -72,6 +85,7 @@ class Client(BaseClient):
             `context` are read again when they change.
         context: A context file, which names the addresses, `ca` and `cert`.
         transport: A transport of httpx, such as one with a proxy. It has TLS settings of its own.
+        max_calls: How many calls run at once. Further threads wait. Default: no limit.
         on_attempt: Is called after each request, for logs and metrics. It is not awaited.
         traceparent: Returns the current W3C trace context, which is sent with each request.
     """
@@ -90,10 +104,14 @@ class Client(BaseClient):
         cert: tuple[FilePath, FilePath] | None = None,
         context: FilePath | None = None,
         transport: httpx.BaseTransport | None = None,
+        max_calls: int | None = None,
         on_attempt: Callable[[Attempt], object] | None = None,
         traceparent: Callable[[], str | None] | None = None,
     ) -> None:
         settings = _settings.find(urls, context, token, ca, cert)
+        if max_calls is not None and max_calls < 1:
+            raise invalid(f"`max_calls` must be at least 1, not {max_calls}")
+        self._places = PerProcess(lambda: threading.Semaphore(max_calls)) if max_calls else None
         self._io = BlockingIo(settings.tls, transport)
         keyspace = _settings.keyspace(keyspace)
         super().__init__(

@@ -2,8 +2,8 @@ import { millis, percentEncode, PRINTABLE } from "../encoding.js";
 import { asDunlinError, invalid } from "../errors.js";
 import type { Level, LevelOptions } from "../types.js";
 import type { Estimate, Hello } from "./clock.js";
-import { pinned, type Scope } from "./link.js";
-import { KEYSPACE_ID, type Pin } from "./pin.js";
+import type { Scope } from "./link.js";
+import { KEYSPACE_ID } from "./pin.js";
 import type { Response } from "./response.js";
 import { Attempts, backoff, Failure } from "./retry.js";
 import type { Request } from "./transport.js";
@@ -17,7 +17,6 @@ type Reader<T> = (response: Response) => T | Promise<T>;
 
 /** One deadline, and the attempts that are made within it. */
 export class Call {
-  readonly scope: Scope & { pin: Pin };
   readonly timeout: number;
   readonly signal?: AbortSignal;
   readonly level?: Level;
@@ -26,8 +25,10 @@ export class Call {
   deadline: number;
   #failures = 0;
 
-  constructor(scope: Scope, options: LevelOptions) {
-    this.scope = pinned(scope);
+  constructor(
+    readonly scope: Scope,
+    options: LevelOptions,
+  ) {
     if (typeof options !== "object") throw invalid("pass options as an object, such as { level }");
     this.timeout = millis("timeout", options.timeout ?? scope.link.settings.timeout);
     this.signal = options.signal;
@@ -99,11 +100,11 @@ export class Call {
     const headers = { ...request.headers };
     if (link.settings.token) headers.authorization = `Bearer ${link.settings.token}`;
     if (session && /^\/v1\/(kv|maps|sets)\//.test(request.path)) headers[SESSION] = session.token;
-    if (!request.path.startsWith("/v1/hello/")) {
+    if (pin && !request.path.startsWith("/v1/hello/")) {
       pin.requests++;
       if (pin.id) headers[KEYSPACE_ID] = pin.id;
     }
-    const traceparent = link.settings.traceparent?.();
+    const traceparent = link.hook("traceparent", () => link.settings.traceparent?.());
     if (traceparent && PRINTABLE.test(traceparent)) headers.traceparent = traceparent;
     // The node's own timeout error says more than ours, so give it time to arrive.
     const wait = time + Math.min(20 + time / 4, 250);
@@ -115,7 +116,7 @@ export class Call {
       link.clock.observe(keyspace, Number(response.header("dunlin-clock")));
       const keyspaceId = response.header(KEYSPACE_ID);
       if (keyspaceId) link.keyspaceIds.set(keyspace, keyspaceId);
-      pin.id ??= keyspaceId;
+      if (pin) pin.id ??= keyspaceId;
       if (session) session.token = response.header(SESSION) ?? session.token;
       if (response.status >= 300) throw await response.failure();
       return await read(response);
@@ -129,11 +130,12 @@ export class Call {
       }
       if (!(error instanceof Failure && error.row.keyspaceChanged)) throw error;
       link.clock.forget(keyspace);
-      throw pin.release() ? error.startingOver() : error;
+      throw pin?.release() ? error.startingOver() : error;
     } finally {
       const { method, path } = request;
       const [status, millis] = [response?.status, performance.now() - started];
-      link.report({ url: node.origin, method, path, retries, status, millis, error: failure });
+      const attempt = { url: node.origin, method, path, retries, status, millis, error: failure };
+      link.hook("onAttempt", () => link.settings.onAttempt?.(attempt));
     }
   }
 
@@ -159,7 +161,7 @@ export class Call {
     const { link, keyspace, session, pin } = this.scope;
     const known = session?.needsHello ? undefined : link.clock.estimate(keyspace);
     // A write needs its pin at once, since its response may get lost.
-    if (known) pin.id ??= link.keyspaceIds.get(keyspace);
+    if (known && pin) pin.id ??= link.keyspaceIds.get(keyspace);
     try {
       return known ?? (await this.hello(node));
     } catch (error) {

@@ -1,7 +1,6 @@
 import { randomInt } from "node:crypto";
 import { cancelled, DunlinError } from "../errors.js";
 import { warnOnce } from "../options.js";
-import type { Attempt } from "../types.js";
 import { IdClock } from "./clock.js";
 import { Pin } from "./pin.js";
 import type { Settings } from "./settings.js";
@@ -39,11 +38,12 @@ export class Link {
   }
 
   /** Runs the user's hook, whose error must not change the result of a write. */
-  report(attempt: Attempt): void {
+  hook<T>(name: string, run: () => T): T | undefined {
     try {
-      this.settings.onAttempt?.(attempt);
+      return run();
     } catch (error) {
-      warnOnce(`\`onAttempt\` has thrown ${error instanceof Error ? error.name : "a value"}`);
+      warnOnce(`\`${name}\` has thrown ${error instanceof Error ? error.name : "a value"}`);
+      return undefined;
     }
   }
 
@@ -71,7 +71,7 @@ export interface Scope {
 }
 
 /** Returns the scope of one call, whose requests all go to the same keyspace. */
-export function pinned(scope: Scope): Scope & { pin: Pin } {
+export function pinned(scope: Scope): Scope {
   return { ...scope, pin: scope.pin ?? new Pin() };
 }
 

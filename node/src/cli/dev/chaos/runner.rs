@@ -155,7 +155,8 @@ pub(super) async fn run(run: &Run, output: &mut Output) -> Result<u8, Failure> {
                 run.nodes.unwrap_or(3),
                 false,
             )?;
-            dev.port = Some(Port::From(ports.find(port as u16)?.0));
+            let (port, _reservation) = ports.find(port as u16)?;
+            dev.port = Some(Port::From(port));
             match Box::pin(run.try_seed(seed, &dev, &mut interruptions, output)).await {
                 Err(it) if it.status == Status::AddressInUse && attempt < PORT_ATTEMPTS => {}
                 Ok(0) => break,

@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 use std::fs::File;
-use std::io::{self, IsTerminal, PipeWriter, Read, Write};
+use std::io::{self, ErrorKind, IsTerminal, PipeWriter, Read, Write};
 use std::os::fd::AsFd;
 use std::os::unix::fs::MetadataExt;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -41,7 +41,7 @@ impl Transcript {
                     end.drain(..excess);
                     drop(end);
                     // The command then learns that its reader has gone.
-                    if target.write_all(&buffer[..len]).is_err() {
+                    if pass_on(&mut target, &buffer[..len]).is_err() {
                         return;
                     }
                 }
@@ -68,6 +68,21 @@ impl Transcript {
         let end = self.end.lock().unwrap_or_else(PoisonError::into_inner);
         end.iter().copied().collect()
     }
+}
+
+/// Writes all bytes, also to a pipe that somebody has made non-blocking.
+fn pass_on(target: &mut File, mut bytes: &[u8]) -> io::Result<()> {
+    while !bytes.is_empty() {
+        match target.write(bytes) {
+            Ok(len) => bytes = &bytes[len..],
+            Err(it) if matches!(it.kind(), ErrorKind::WouldBlock | ErrorKind::Interrupted) => {
+                #[expect(clippy::disallowed_methods, reason = "this thread only copies")]
+                thread::sleep(Duration::from_millis(5));
+            }
+            Err(error) => return Err(error),
+        }
+    }
+    Ok(())
 }
 
 /// Returns the last lines of some output for a page, without its colours.

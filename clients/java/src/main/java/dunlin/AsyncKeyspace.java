@@ -1,10 +1,14 @@
 package dunlin;
 
+import static java.util.concurrent.TimeUnit.MILLISECONDS;
+
 import java.util.Optional;
 import java.util.OptionalLong;
 import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.Executor;
 import java.util.concurrent.Future;
 import java.util.concurrent.RejectedExecutionException;
+import java.util.concurrent.SynchronousQueue;
 import java.util.function.Function;
 
 /**
@@ -13,6 +17,10 @@ import java.util.function.Function;
  * DunlinException}. Cancelling a future cancels its call, and leaves a write in doubt.
  */
 public final class AsyncKeyspace {
+  /** Completes futures, so that a callback which blocks holds up no call. */
+  private static final Executor CALLBACKS =
+      Threads.pool("dunlin-callback", 0, Integer.MAX_VALUE, new SynchronousQueue<>());
+
   private final Scope scope;
 
   AsyncKeyspace(Scope scope) {
@@ -86,16 +94,27 @@ public final class AsyncKeyspace {
   private <T> CompletableFuture<T> submit(Function<Scope, T> call) {
     var result = new CompletableFuture<T>();
     long deadline = Time.now() + scope.timeoutMillis();
+    // The worker or the timer completes this, whichever is first. That also cancels the timer.
+    var started = new CompletableFuture<Boolean>();
+    long wait = scope.timeoutMillis() - Retry.reserveMillis(scope.timeoutMillis());
+    started
+        .completeOnTimeout(false, wait, MILLISECONDS)
+        .thenAccept(
+            inTime -> {
+              if (!inTime) {
+                CALLBACKS.execute(
+                    () -> result.completeExceptionally(Failure.crowded().toException(false)));
+              }
+            });
     Runnable task =
         () -> {
           try {
-            long left = deadline - Time.now();
-            if (left <= Retry.reserveMillis(scope.timeoutMillis())) {
-              throw Failure.crowded().toException(false);
+            if (started.complete(true)) {
+              T value = call.apply(scope.withTimeout(deadline - Time.now()));
+              CALLBACKS.execute(() -> result.complete(value));
             }
-            result.complete(call.apply(scope.withTimeout(left)));
           } catch (RuntimeException | Error e) {
-            result.completeExceptionally(e);
+            CALLBACKS.execute(() -> result.completeExceptionally(e));
           }
         };
     try {

@@ -14,6 +14,7 @@ final class Call {
   private static final long GRACE_MILLIS = 250;
 
   private final Scope scope;
+  private final Pin pin;
   private final Transport transport;
   private final Retry retry;
   private final long deadline;
@@ -25,7 +26,8 @@ final class Call {
   private boolean isExempt;
 
   Call(Scope scope) {
-    this.scope = scope.pinned();
+    this.scope = scope;
+    pin = scope.pin() != null ? scope.pin() : new Pin(false);
     transport = scope.transport();
     retry = new Retry(transport.nodes.size(), scope.timeoutMillis());
     deadline = Time.now() + scope.timeoutMillis();
@@ -161,7 +163,7 @@ final class Call {
     long timeout = Math.min(share, left - grace);
     request.param("timeout", timeout + "ms");
     if (!request.path.startsWith("/v1/hello/")) {
-      request.headers.compute(Pin.HEADER, (name, old) -> scope.pin().use());
+      request.headers.compute(Pin.HEADER, (name, old) -> pin.use());
     }
     transport.hooks.trace(request);
     String url = transport.nodes.get(node);
@@ -182,7 +184,7 @@ final class Call {
       }
       if (failure.keyspaceChanged) {
         transport.clock.forget(scope.keyspace());
-        failure.next = scope.pin().release() ? Failure.Next.NEW_ID : failure.next;
+        failure.next = pin.release() ? Failure.Next.NEW_ID : failure.next;
       }
       throw failure;
     } finally {
@@ -198,7 +200,7 @@ final class Call {
     }
     if (response.has(Pin.HEADER)) {
       transport.keyspaceIds.put(scope.keyspace(), response.header(Pin.HEADER));
-      scope.pin().offer(response.header(Pin.HEADER));
+      pin.offer(response.header(Pin.HEADER));
     }
     if (session != null) {
       response.headers.firstValue(Session.HEADER).ifPresent(session::advance);
@@ -220,7 +222,7 @@ final class Call {
       return hello();
     }
     // A write needs its pin at once, since its response may get lost.
-    scope.pin().offer(transport.keyspaceIds.get(scope.keyspace()));
+    pin.offer(transport.keyspaceIds.get(scope.keyspace()));
     return estimate.get();
   }
 

@@ -47,9 +47,11 @@ record Scope(
 
   /** Returns the scope of one call, whose requests all go to the same keyspace. */
   Scope pinned() {
-    return pin != null
-        ? this
-        : new Scope(transport, keyspace, level, timeoutMillis, session, collection, new Pin());
+    return pin != null ? this : repinned();
+  }
+
+  Scope repinned() {
+    return new Scope(transport, keyspace, level, timeoutMillis, session, collection, new Pin(true));
   }
 
   String path(String route) {

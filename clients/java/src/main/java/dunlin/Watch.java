@@ -17,7 +17,6 @@ public final class Watch implements AutoCloseable {
   private static final int READ_AHEAD = 4;
   private static final long ASK_ALL_MILLIS = 2000;
 
-  private final Scope scope;
   private final Thread reader = Threads.create("dunlin-watch", this::follow);
   private final Semaphore capacity = new Semaphore(READ_AHEAD);
 
@@ -26,6 +25,7 @@ public final class Watch implements AutoCloseable {
 
   private volatile boolean closed;
   private volatile RuntimeException error;
+  private Scope scope;
   private Watched position;
   private Call call;
   private Response response;
@@ -77,6 +77,8 @@ public final class Watch implements AutoCloseable {
   }
 
   private void connect() {
+    // A node decides whether the token fits the keyspace. Large values come from the stream's.
+    scope = scope.repinned();
     call = new Call(scope).exempt();
     response =
         call.run(

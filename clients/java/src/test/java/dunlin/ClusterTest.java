@@ -111,6 +111,10 @@ class ClusterTest {
     Dunlin own = Dunlin.builder().urls(urls).maxCalls(4).timeout(Duration.ofMinutes(1)).build();
     var sums = Stream.generate(() -> own.async().increment("async", 1)).limit(50).toList();
     sums.forEach(CompletableFuture::join);
+    Stream.generate(() -> own.async().get("async").thenApply(it -> own.async().get("async").join()))
+        .limit(20)
+        .toList()
+        .forEach(CompletableFuture::join);
     assertEquals("50", own.async().get("async").join().orElseThrow().text());
     assertCode(
         "PRECONDITION_FAILED",
