@@ -59,7 +59,7 @@ pub(super) struct Layout {
 }
 
 /// The files and the address of one node.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct Node {
     pub(super) id: u64,
     pub(super) address: String,
@@ -156,6 +156,13 @@ impl Layout {
             front_ends,
             _reservation: reservation,
         })
+    }
+
+    /// Returns the nodes that have joined, also since the start.
+    pub(super) fn joined(&self) -> Result<Vec<Node>, Failure> {
+        let root = self.context.parent().unwrap_or(&self.context);
+        let ip = ip_of(host_of(&self.nodes[0].address)).unwrap_or_else(loopback);
+        joined(root, self.founders as u8, ip)
     }
 }
 

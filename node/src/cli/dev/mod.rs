@@ -119,7 +119,7 @@ async fn serve(
     if output.is_json() {
         let mut object = done("ready");
         object.insert("console".to_owned(), console.into());
-        object.extend(describe(layout, processes));
+        object.extend(describe(layout, &layout.nodes, processes));
         if let Value::Array(nodes) = &mut object["nodes"] {
             // The others have left the cluster.
             nodes.retain(|node| !node["pid"].is_null());
@@ -156,14 +156,14 @@ async fn serve(
 }
 
 /// Returns what clients need, for JSON. A node that does not run has no `pid`.
-fn describe(layout: &Layout, processes: &Processes) -> Map<String, Value> {
+fn describe(layout: &Layout, nodes: &[layout::Node], processes: &Processes) -> Map<String, Value> {
     let mut object = Map::new();
     layout.front_ends.describe(&mut object);
     object.insert(
         "context".to_owned(),
         layout.context.display().to_string().into(),
     );
-    let nodes = layout.nodes.iter().map(|node| {
+    let nodes = nodes.iter().map(|node| {
         json!({
             "node": node.id, "address": node.address, "http": node.http,
             "region": node.region, "zone": node.zone, "pid": processes.id(node.id),

@@ -4,6 +4,7 @@
 mod access;
 mod audit;
 mod backup;
+mod chaos;
 mod check;
 mod compatibility;
 mod contention;

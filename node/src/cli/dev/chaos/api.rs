@@ -49,10 +49,9 @@ pub(super) fn url_file(context: &Path) -> PathBuf {
 impl Api {
     /// Opens the port, and stores its URL beside the cluster's context file.
     pub(in crate::cli::dev) fn open(layout: &Layout) -> Result<Self, Failure> {
-        if layout.nodes.len() > layout.founders || !layout.nodes[0].address.starts_with("127.0.0.")
-        {
+        if !layout.nodes[0].address.starts_with("127.0.0.") {
             return Err(Failure::usage(
-                "--chaos needs a cluster on 127.0.0.1 that no node has joined: leave out --address, or pass another folder as --data",
+                "--chaos needs a cluster on 127.0.0.1: pass --address 127.0.0.1",
             ));
         }
         let listener = std::net::TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?;

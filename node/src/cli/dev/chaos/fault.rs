@@ -1,6 +1,6 @@
 //! [`Fault`]: an order that was checked against its cluster.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::time::Duration;
 
@@ -15,6 +15,8 @@ use crate::cli::syntax::forms::share;
 const MAX_TIME: Duration = Duration::from_hours(24);
 
 pub(super) type Nodes = BTreeSet<u64>;
+/// The region of each node that can have faults.
+pub(super) type Regions = BTreeMap<u64, String>;
 
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub(super) struct Fault {
@@ -35,8 +37,8 @@ pub(super) struct Fault {
 }
 
 impl Fault {
-    /// Checks an order. `regions` has the region of each node, from node 1 on.
-    pub(super) fn new(order: &Order, regions: &[String]) -> Result<Self, String> {
+    /// Checks an order.
+    pub(super) fn new(order: &Order, regions: &Regions) -> Result<Self, String> {
         let kind = order
             .fault
             .ok_or(r#"name a fault, as in {"fault": "kill", "nodes": [1]}"#)?;
@@ -133,8 +135,8 @@ fn time(text: &str) -> Result<Duration, String> {
 }
 
 /// Returns the nodes with these ids or regions, or all nodes if there is no name.
-fn select(names: &[Text], regions: &[String]) -> Result<Nodes, String> {
-    let all = || (1..).zip(regions);
+fn select(names: &[Text], regions: &Regions) -> Result<Nodes, String> {
+    let all = || regions.iter().map(|(node, region)| (*node, region));
     let mut nodes = Nodes::from_iter(all().map(|it| it.0).filter(|_| names.is_empty()));
     for name in names.iter().map(|it| trim(&it.0)) {
         let id = name.strip_prefix('n').unwrap_or(name).parse::<u64>().ok();
@@ -143,9 +145,9 @@ fn select(names: &[Text], regions: &[String]) -> Result<Nodes, String> {
             None => is_word(name, "all") || !name.is_empty() && name == *region,
         };
         if !all().any(|it| is_meant(&it)) {
-            let known = BTreeSet::from_iter(regions.iter().filter(|it| !it.is_empty()));
+            let known = BTreeSet::from_iter(regions.values().filter(|it| !it.is_empty()));
             let known: String = known.iter().map(|it| format!("`{it}`, ")).collect();
-            let last = regions.len();
+            let last = regions.keys().last().unwrap_or(&1);
             return Err(format!(
                 "there is no node or region `{name}`: use 1 to {last}, {known}or `all`"
             ));
@@ -217,7 +219,7 @@ mod tests {
 
     #[test]
     fn orders_are_resolved_or_explained() {
-        let regions = ["eu", "us", "eu"].map(str::to_owned);
+        let regions = Regions::from_iter((1..).zip(["eu", "us", "eu"].map(str::to_owned)));
         for (fields, expected) in [
             (
                 r#""kill", "nodes": ["n1", 3], "for": "2s""#,

@@ -14,21 +14,30 @@ const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Waits until all nodes are ready, and reach each other.
 pub(super) async fn await_connected(layout: &Layout, limit: Duration) -> Result<(), Failure> {
-    wait(layout, limit, false).await
+    wait(layout, &layout.nodes, limit, false).await
 }
 
 /// Also waits until every earlier write is on all its replicas.
-pub(super) async fn await_healthy(layout: &Layout, limit: Duration) -> Result<(), Failure> {
-    wait(layout, limit, true).await
+pub(super) async fn await_healthy(
+    layout: &Layout,
+    nodes: &[Node],
+    limit: Duration,
+) -> Result<(), Failure> {
+    wait(layout, nodes, limit, true).await
 }
 
-async fn wait(layout: &Layout, limit: Duration, repairs: bool) -> Result<(), Failure> {
+async fn wait(
+    layout: &Layout,
+    nodes: &[Node],
+    limit: Duration,
+    repairs: bool,
+) -> Result<(), Failure> {
     let deadline = Instant::now() + limit;
     // A new client has no backoff for the nodes that were down.
     let client = connect(layout, deadline).await?;
     let mut why = "a node does not respond".to_owned();
     let waiting = async {
-        for node in &layout.nodes {
+        for node in nodes {
             while let Err(trouble) = check(node, &client).await {
                 why = format!("node {}: {trouble}", node.id);
                 sleep(PAUSE).await;

@@ -20,8 +20,7 @@ pub(super) struct Rules {
     /// Grows with each change.
     pub(super) revision: u64,
     pub(super) node: u64,
-    /// The address of each node, from node 1 on.
-    pub(super) addresses: Vec<SocketAddr>,
+    pub(super) addresses: BTreeMap<u64, SocketAddr>,
     pub(super) faults: BTreeMap<u64, Fault>,
     /// The folder in which all nodes count the hits of faults.
     pub(super) counters: PathBuf,

@@ -236,7 +236,7 @@ impl Run {
         let schedule = Schedule {
             random: SplitMix::new(seed),
             kinds: self.kinds()?,
-            regions: layout.nodes.iter().map(|it| it.region.clone()).collect(),
+            regions: (layout.nodes.iter().map(|it| (it.id, it.region.clone()))).collect(),
             breaks_quorum: self.break_quorum,
         };
         let command = async {
@@ -264,7 +264,8 @@ impl Run {
             job.leave();
             // At worst, the timeline lacks the last requests.
             let _ = timeout(GRACE, handle.call(Call::Flush)).await;
-            let report = recording.report(layout.nodes.len());
+            let last = layout.joined().unwrap_or_default().pop();
+            let report = recording.report(last.map_or(layout.founders, |it| it.id as usize));
             Ok((code, Some((report, transcript.finish().await))))
         };
         tokio::select! {
@@ -374,7 +375,9 @@ impl Run {
         let file = folder.join("timeline.html");
         store(&file, page.as_bytes())?;
         store(&folder.join("output.log"), printed)?;
-        for node in &layout.nodes {
+        let mut joined = layout.joined().unwrap_or_default();
+        joined.retain(|it| it.log.exists());
+        for node in layout.nodes.iter().chain(&joined) {
             let log = fs::read(&node.log).map_err(|e| cannot("read", &node.log, &e))?;
             store(&folder.join(format!("n{}.log", node.id)), &log)?;
         }

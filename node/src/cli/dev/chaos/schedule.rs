@@ -10,9 +10,11 @@ use std::ops::Range;
 use std::time::Duration;
 
 use dunlin_protocol::SplitMix;
+use serde_json::Value;
 use tokio::sync::Notify;
 use tokio::time::sleep;
 
+use super::fault::Regions;
 use super::health;
 use super::order::{Kind, Order, Text};
 use super::supervisor::{Call, Handle};
@@ -26,8 +28,7 @@ const BACKGROUND: [Kind; 3] = [Kind::Lag, Kind::LoseReply, Kind::Cut];
 pub(super) struct Schedule {
     pub(super) random: SplitMix,
     pub(super) kinds: Vec<Kind>,
-    /// The region of each node, from node 1 on.
-    pub(super) regions: Vec<String>,
+    pub(super) regions: Regions,
     pub(super) breaks_quorum: bool,
 }
 
@@ -65,6 +66,7 @@ impl Schedule {
         call(Call::Flush).await;
         let (mut background, mut is_whole) = (Vec::new(), true);
         loop {
+            self.add_joined(supervisor).await;
             let round = self.round();
             let [before, during, after] = round.phases;
             background = replace(background, round.background).await;
@@ -84,22 +86,37 @@ impl Schedule {
         }
     }
 
+    async fn add_joined(&mut self, supervisor: &Handle) {
+        let cluster = supervisor.call(Call::Describe).await.unwrap_or_default();
+        let nodes = cluster.get("nodes").and_then(Value::as_array);
+        for node in nodes
+            .into_iter()
+            .flatten()
+            .filter(|it| !it["pid"].is_null())
+        {
+            if let (Some(id), Some(region)) = (node["node"].as_u64(), node["region"].as_str()) {
+                self.regions.insert(id, region.to_owned());
+            }
+        }
+    }
+
     fn round(&mut self) -> Round {
-        let count = self.regions.len() as u64;
+        let ids = Vec::from_iter(self.regions.keys().copied());
+        let count = ids.len() as u64;
         // Node 1 stands in for the load balancer of clients that know only one address.
-        let victim = self.within(count.min(2)..count + 1);
+        let victim = ids[self.within(count.min(2)..count + 1) as usize - 1];
         let (background, incidents): (Vec<Kind>, Vec<Kind>) =
             self.kinds.iter().partition(|it| BACKGROUND.contains(it));
         let kind = incidents.get(self.within(0..incidents.len().max(1) as u64) as usize);
-        let region = self.regions[victim as usize - 1].clone();
+        let region = self.regions[&victim].clone();
         let nodes = if self.breaks_quorum && self.within(0..2) == 0 {
             let first = self.within(0..count);
-            Vec::from_iter((first..=first + count / 2).map(|it| it % count + 1))
-        } else if BTreeSet::from_iter(&self.regions).len() >= 3
-            && region != self.regions[0]
+            Vec::from_iter((first..=first + count / 2).map(|it| ids[(it % count) as usize]))
+        } else if BTreeSet::from_iter(self.regions.values()).len() >= 3
+            && region != self.regions[&1]
             && self.within(0..2) == 0
         {
-            Vec::from_iter((1..=count).filter(|it| self.regions[*it as usize - 1] == region))
+            Vec::from_iter(ids.into_iter().filter(|it| self.regions[it] == region))
         } else {
             vec![victim]
         };
@@ -157,7 +174,7 @@ mod tests {
 
     /// Returns the faults of each round, without lost replies and cuts.
     fn rounds(seed: u64, regions: &str, breaks_quorum: bool) -> Vec<Vec<Fault>> {
-        let regions = Vec::from_iter(regions.chars().map(String::from));
+        let regions = Regions::from_iter((1..).zip(regions.chars().map(String::from)));
         let mut schedule = Schedule {
             random: SplitMix::new(seed),
             kinds: Kind::value_variants().to_vec(),

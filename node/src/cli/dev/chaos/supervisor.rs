@@ -5,7 +5,7 @@ use std::convert::Infallible;
 use std::time::Duration;
 
 use dunlin_client::boxed;
-use dunlin_protocol::Status;
+use dunlin_protocol::{NodeId, Status};
 use rustix::process::{Signal, WaitId, WaitIdOptions, waitid};
 use serde_json::{Map, Value, json};
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
@@ -14,14 +14,15 @@ use tokio::net::unix::OwnedWriteHalf;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
-use super::fault::Fault;
+use super::fault::{Fault, Regions};
 use super::order::{Kind, Order};
 use super::report::Recording;
 use super::rules::{Notice, Rules};
 use super::{api, health};
 use crate::cli::dev::layout::{Layout, Node};
+use crate::cli::dev::ports::{Protocol, probe};
 use crate::cli::dev::processes::{Ended, Processes};
-use crate::cli::dev::{READY_TIME, describe};
+use crate::cli::dev::{READY_TIME, connect, describe};
 use crate::cli::failure::Failure;
 use crate::cli::terminal::output::{done, say};
 
@@ -60,6 +61,8 @@ impl Handle {
 
 pub(super) struct Supervisor<'a> {
     layout: &'a Layout,
+    /// The founders, and the nodes that have joined unless somebody else runs them.
+    nodes: Vec<Node>,
     processes: &'a mut Processes,
     calls: mpsc::Receiver<(Call, oneshot::Sender<Reply>)>,
     pub(super) rules: Rules,
@@ -89,17 +92,13 @@ impl<'a> Supervisor<'a> {
     ) -> (Self, Handle) {
         let (handle, calls) = mpsc::channel(1);
         let rules = Rules {
-            addresses: layout
-                .nodes
-                .iter()
-                .flat_map(|it| it.address.parse())
-                .collect(),
             counters: api::folder(&layout.context),
             is_recorded: recording.is_some(),
             ..Rules::default()
         };
         let supervisor = Self {
             layout,
+            nodes: layout.nodes.clone(),
             processes,
             calls,
             rules,
@@ -115,6 +114,9 @@ impl<'a> Supervisor<'a> {
 
     /// Handles calls, one at a time.
     pub(super) async fn serve(&mut self) -> Infallible {
+        if let Err(failure) = self.learn_regions().await {
+            say(&format!("warning: {failure}"));
+        }
         loop {
             let expiry = self.expiries.first().copied();
             let (due, id) = expiry.unwrap_or((Instant::now(), 0));
@@ -137,7 +139,7 @@ impl<'a> Supervisor<'a> {
         match call {
             Call::Describe => {
                 let mut reply = done("running");
-                reply.extend(describe(self.layout, self.processes));
+                reply.extend(describe(self.layout, &self.nodes, self.processes));
                 reply.insert("last_fault".to_owned(), self.last_id.into());
                 Ok(reply)
             }
@@ -168,9 +170,17 @@ impl<'a> Supervisor<'a> {
     }
 
     async fn inject(&mut self, order: &Order) -> Reply {
-        let nodes = &self.layout.nodes;
-        let regions = Vec::from_iter(nodes.iter().map(|it| it.region.clone()));
-        let fault = Fault::new(order, &regions).map_err(Failure::usage)?;
+        let regions = Regions::from_iter(self.nodes.iter().map(|it| (it.id, it.region.clone())));
+        let mut others = self.layout.joined().unwrap_or_default();
+        others.retain(|it| !regions.contains_key(&it.id));
+        let advice = others.iter().map(|it| {
+            format!(
+                ". Node {} has joined, and gets faults once `dunlin chaos heal` has started it: stop it first if it runs",
+                it.id
+            )
+        });
+        let advice = String::from_iter(advice);
+        let fault = Fault::new(order, &regions).map_err(|why| Failure::usage(why + &advice))?;
         if self.rules.faults.len() >= MAX_FAULTS {
             let message =
                 format!("{MAX_FAULTS} faults are in force: end some with `dunlin chaos heal`");
@@ -179,7 +189,7 @@ impl<'a> Supervisor<'a> {
         let all = self.rules.faults.values().chain([&fault]);
         let skews = all.filter(|it| it.kind == Kind::Clock && it.by > HARMLESS_SKEW);
         let skewed = BTreeSet::from_iter(skews.flat_map(|it| &it.nodes)).len();
-        if self.keeps_data && skewed * 2 >= nodes.len() {
+        if self.keeps_data && skewed * 2 >= regions.len() {
             return Err(Failure::usage(format!(
                 "with --data or the pytest fixtures, only a minority of the clocks may be off by over {HARMLESS_SKEW:?}, because values could expire for good"
             )));
@@ -200,7 +210,7 @@ impl<'a> Supervisor<'a> {
         self.expiries
             .extend(duration.map(|it| (Instant::now() + it, id)));
         enforced?;
-        let mut reply = done(&format!("fault {id}: {fault}"));
+        let mut reply = done(&format!("fault {id}: {fault}{advice}"));
         reply.extend(facts(id, &fault));
         Ok(reply)
     }
@@ -233,21 +243,51 @@ impl<'a> Supervisor<'a> {
             self.remove(*id);
         }
         // A node that was killed by hand a moment ago may end only now.
-        for restarts_left in (0..=self.layout.nodes.len()).rev() {
-            self.down.extend(self.layout.nodes.iter().map(|it| it.id));
+        for restarts_left in (0..=self.nodes.len()).rev() {
+            self.adopt()?;
+            self.down.extend(self.nodes.iter().map(|it| it.id));
             self.enforce().await?;
             tokio::select! {
                 biased;
                 failure = self.processes.first_exit() => if restarts_left == 0 {
                     return Err(failure);
                 },
-                healthy = health::await_healthy(self.layout, READY_TIME) => {
+                healthy = health::await_healthy(self.layout, &self.nodes, READY_TIME) => {
                     healthy?;
                     break;
                 }
             }
         }
+        self.learn_regions().await?;
         Ok(done("the cluster is healthy"))
+    }
+
+    /// Takes over each node that has joined, unless another process listens on its address.
+    fn adopt(&mut self) -> Result<(), Failure> {
+        let mut joined = self.layout.joined()?;
+        joined.retain(|node| {
+            let is_free = |address| probe(Protocol::Udp, address).is_ok();
+            self.processes.id(node.id).is_none() && node.address.parse().is_ok_and(is_free)
+        });
+        let founders = self.layout.founders as u64;
+        (self.nodes).retain(|it| it.id <= founders || self.processes.id(it.id).is_some());
+        self.nodes.extend(joined);
+        self.nodes.sort_by_key(|it| it.id);
+        Ok(())
+    }
+
+    /// Only the topology has the regions of the nodes that have joined.
+    async fn learn_regions(&mut self) -> Result<(), Failure> {
+        if self.nodes.len() > self.layout.founders {
+            let client = connect(self.layout, Instant::now() + READY_TIME).await?;
+            for node in &mut self.nodes {
+                if let Some(member) = client.topology().member(NodeId(node.id)) {
+                    node.region.clone_from(&member.region);
+                }
+            }
+            client.close().await;
+        }
+        Ok(())
     }
 
     fn note_end(&mut self, ended: &Ended) {
@@ -265,7 +305,9 @@ impl<'a> Supervisor<'a> {
     async fn enforce(&mut self) -> Result<(), Failure> {
         self.rules.revision += 1;
         let mut result = Ok(());
-        for node in &self.layout.nodes {
+        let address = |it: &Node| Some((it.id, it.address.parse().ok()?));
+        self.rules.addresses = self.nodes.iter().filter_map(address).collect();
+        for node in &self.nodes.clone() {
             let enforced = timeout(NODE_TIMEOUT, self.enforce_at(node)).await;
             result = result.and(enforced.unwrap_or_else(|_| {
                 let message = format!(

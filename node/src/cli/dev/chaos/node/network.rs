@@ -32,7 +32,7 @@ pub(super) fn front_end_endpoint(control: &Control) -> io::Result<Endpoint> {
 impl Links for Control {
     fn to(&self, address: SocketAddr) -> Option<Link> {
         let rules = self.rules.borrow();
-        let mut nodes = (1..).zip(&rules.addresses);
+        let mut nodes = rules.addresses.iter().map(|(id, at)| (*id, at));
         let (to, _) = nodes.find(|it| *it.1 == address || front_end_ip(it.0) == address.ip())?;
         let faults = || {
             rules
