@@ -13,6 +13,7 @@ use crate::wire::xml::{Element, Xml};
 
 const MAX_RULES: usize = 100;
 const MAX_BYTES: usize = 64 << 10;
+const MAX_SHOWN_BYTES: usize = 200;
 const METHODS: [&str; 5] = ["GET", "PUT", "POST", "DELETE", "HEAD"];
 const LISTS: [&str; 4] = [
     "AllowedOrigin",
@@ -54,13 +55,41 @@ impl Call {
         }
         let rules: Vec<_> = document.children.iter().map(rule).collect::<Result<_>>()?;
         (self.audited("bucket.cors", boxed(bucket.set_cors(&rules)))).await?;
-        Ok(Response::default())
+        let mut response = Response::default();
+        let mut origins = rules.iter().flat_map(|it| &it.origins);
+        if let Some(origin) = origins.find(|it| !can_match(it)) {
+            let origin = &origin[..origin.len().min(MAX_SHOWN_BYTES)];
+            let warning = format!(
+                "the CORS origin {origin:?} never matches: browsers send SCHEME://HOST, without a path or a default port"
+            );
+            tracing::warn!(bucket = self.head.bucket, "{warning}");
+            if let Ok(warning) = warning.try_into() {
+                response.headers_mut().insert("x-dunlin-warning", warning);
+            }
+        }
+        Ok(response)
     }
 
     pub(super) async fn delete_cors(&self, bucket: Bucket) -> Result<Response> {
         (self.audited("bucket.cors", boxed(bucket.set_cors(&[])))).await?;
         Ok(empty(StatusCode::NO_CONTENT))
     }
+}
+
+/// Whether a browser can send an `Origin` that matches the pattern.
+fn can_match(pattern: &str) -> bool {
+    let pattern = pattern.to_ascii_lowercase();
+    let (scheme, host) = match pattern.split_once("://") {
+        Some(parts) => parts,
+        None if pattern.starts_with('*') => ("", &*pattern),
+        None => return pattern == "null" || pattern.starts_with("http") && pattern.contains('*'),
+    };
+    let port = host.rsplit_once(':').map(|(_, port)| port);
+    let has_default_port = matches!(
+        (scheme, port),
+        ("http", Some("80")) | ("https", Some("443"))
+    );
+    !host.is_empty() && !host.contains(['/', '?', '#']) && !has_default_port
 }
 
 fn rule(element: &Element) -> Result<CorsRule> {

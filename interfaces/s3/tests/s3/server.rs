@@ -219,6 +219,22 @@ async fn only_pages_with_a_cors_rule_get_in() {
         &document(&rule.replace("PUT", "PATCH")),
         "InvalidRequest",
     );
+    for (origins, is_warned) in [
+        (
+            "https://a.example/ a.example https://a.example:443 *.example/app",
+            true,
+        ),
+        (
+            "* null *.example http*://a.example http://a.example:443",
+            false,
+        ),
+    ] {
+        for origin in origins.split(' ') {
+            let rules = document(&rule.replace("https://*.example", origin));
+            let response = s3.expect("PUT /default?cors", &rules, "200 OK");
+            assert_eq!(response.contains("never matches"), is_warned, "{origin}");
+        }
+    }
     s3.expect("PUT /default?cors", &document(rule), "200 OK");
     s3.expect("GET /default?cors", "", rule);
     s3.expect(

@@ -13,7 +13,7 @@ use dunlin_node::transport::tls::{CERTIFICATE_DAYS, Expiry};
 use dunlin_protocol::{Member, Status};
 
 use super::certificate::{check_days, client_rights};
-use super::rights::RawRights;
+use super::rights::{RawRights, note_unknown_keyspaces};
 use crate::cli::context::{CONTEXT, find, with_client};
 use crate::cli::failure::Failure;
 use crate::cli::members::find_issuer;
@@ -84,6 +84,7 @@ pub(crate) async fn run(
         }
         let issuer = find_issuer(client, &source).await?.issuing_for(days);
         let made = issuer.issue_limited_client(&name, &rights)?;
+        note_unknown_keyspaces(client, &rights);
         Ok(Context {
             cert: made.cert_pem,
             key: made.key_pem,

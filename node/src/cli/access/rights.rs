@@ -1,9 +1,11 @@
 //! The options that give rights to a certificate or a token.
 
+use dunlin_client::Client;
 use dunlin_protocol::forms::trim;
 use dunlin_protocol::{Keyspace, Right, Rights};
 
 use crate::cli::failure::Failure;
+use crate::cli::terminal::output::say;
 
 /// Each right includes those before it. `*` stands for all keyspaces.
 #[derive(clap::Args, Debug)]
@@ -17,6 +19,17 @@ pub(crate) struct RawRights {
     /// Like --write, and also grant administration of the keyspace. `*` makes a cluster admin
     #[arg(long, value_name = "KEYSPACE")]
     admin: Vec<String>,
+}
+
+pub(super) fn note_unknown_keyspaces(client: &Client, rights: &Rights) {
+    let topology = client.topology();
+    for (keyspace, _) in rights.iter() {
+        if keyspace != "*" && topology.keyspace_named(keyspace).is_none() {
+            say(&format!(
+                "note: there is no keyspace `{keyspace}`. The right applies once it is created"
+            ));
+        }
+    }
 }
 
 impl TryFrom<RawRights> for Rights {

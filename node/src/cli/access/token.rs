@@ -8,7 +8,7 @@ use dunlin_protocol::{Millis, Rights};
 use serde_json::{Map, Value, json};
 use time::OffsetDateTime;
 
-use super::rights::RawRights;
+use super::rights::{RawRights, note_unknown_keyspaces};
 use crate::cli::context::with_client;
 use crate::cli::failure::Failure;
 use crate::cli::syntax::command::Common;
@@ -133,14 +133,7 @@ async fn create(
             None,
         )
     };
-    let topology = client.topology();
-    for (keyspace, _) in rights.iter() {
-        if keyspace != "*" && topology.keyspace_named(keyspace).is_none() {
-            say(&format!(
-                "note: there is no keyspace `{keyspace}`. The right applies once it is created"
-            ));
-        }
-    }
+    note_unknown_keyspaces(client, &rights);
     if output.is_json() {
         let mut object = done(&format!("created the token `{name}`"));
         object.insert("token".to_owned(), text.into());

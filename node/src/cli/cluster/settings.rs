@@ -1,5 +1,7 @@
 //! `dunlin cluster`: shows and changes the settings that must agree on all nodes.
 
+use std::net::Ipv4Addr;
+
 use clap::builder::{PossibleValuesParser, TypedValueParser};
 use dunlin_client::{Client, ClusterSetting, SettingChange};
 use dunlin_node::admin::issuer;
@@ -129,6 +131,9 @@ async fn set(common: &Common, client: &Client, change: &SettingChange) -> Result
         && matches!(issuer::find(client).await, Ok(None))
     {
         say("warning: the nodes get these names only after `dunlin certificate delegate`");
+    }
+    if change.setting == ClusterSetting::S3Domain && entries.parse::<Ipv4Addr>().is_ok() {
+        say("warning: no client can put a bucket's name before an IP address: use a host name");
     }
     if let (ClusterSetting::RedisConsistency | ClusterSetting::S3Consistency, Ok(level)) =
         (change.setting, entries.parse())

@@ -183,8 +183,16 @@ impl<'a> Follower<'a> {
         let options = on_disk(move || own::options(&config, cluster, address)).await?;
         let client = Client::connect(options.map_err(DaemonError::local)?).await;
         let client = client.map_err(AdminError::from)?;
-        let change = SettingChange::new(RedisDatabases, Some(list));
+        let change = SettingChange::new(RedisDatabases, Some(list.clone()));
         let changed = client.change_setting(&change, PROPOSAL_TIMEOUT).await;
+        for keyspace in list.split(',').filter(|_| changed.is_ok()) {
+            if client.topology().keyspace_named(keyspace).is_none() {
+                tracing::warn!(
+                    keyspace,
+                    "redis.databases names a keyspace that does not exist: create it"
+                );
+            }
+        }
         client.close().await;
         Ok(changed.map_err(AdminError::from)?)
     }

@@ -42,3 +42,38 @@ fn status_explains_its_columns_and_missing_nodes_get_a_warning() {
     assert!(status.err.contains("FRESH: "), "{}", status.err);
     dev.stop();
 }
+
+#[test]
+fn rules_and_settings_that_can_never_match_get_a_warning() {
+    let home = Home::new();
+    let dev = home.dev(1);
+    for (command, warning, typo, right) in [
+        ("token create {} --read", "no keyspace", "dfault", "default"),
+        (
+            "context create {} --read",
+            "no keyspace",
+            "dfault",
+            "default",
+        ),
+        (
+            "keyspace create {} --max-value",
+            "no effect",
+            "3GiB",
+            "2GiB",
+        ),
+        (
+            "keyspace alter default --max-value",
+            "no effect",
+            "3GiB",
+            "1KiB",
+        ),
+        ("cluster set s3.domain", "IP address", "10.0.0.1", "s3.test"),
+    ] {
+        for (name, value) in [("a", typo), ("b", right)] {
+            let command = format!("{} {value}", command.replace("{}", name));
+            let err = home.dunlin(&command).expect(0).err;
+            assert_eq!(err.contains(warning), value == typo, "{command}: {err}");
+        }
+    }
+    dev.stop();
+}
