@@ -7,9 +7,10 @@ import httpx
 import pytest
 from dunlin.testing import Cluster, Faults
 
-from driver import Driver
+from driver import CLOCK_OFFSETS, Driver
 from keyspace import Keyspace
 from languages import LANGUAGES, PYTHON, Language
+from nginx import run_nginx
 from proxy import Proxy
 from waiting import wait_until_whole
 
@@ -53,7 +54,7 @@ def drivers() -> Iterator[Drivers]:
 
     def find(language: Language, role: str) -> Driver:
         if (language, role) not in running or not running[language, role].is_running:
-            running[language, role] = Driver(language)
+            running[language, role] = Driver(language, CLOCK_OFFSETS[role])
         return running[language, role]
 
     yield find
@@ -67,32 +68,44 @@ def keyspace(http: httpx.Client) -> Iterator[Keyspace]:
     keyspace.drop()
 
 
-def _connected(driver: Driver, cluster: Cluster, keyspace: Keyspace) -> Iterator[Driver]:
-    driver.connect(urls=cluster.urls, keyspace=keyspace.name)
+@pytest.fixture(scope="session")
+def nginx(cluster: Cluster, tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
+    with run_nginx(cluster.urls, tmp_path_factory.mktemp("nginx")) as url:
+        yield url
+
+
+@pytest.fixture
+def urls(request: pytest.FixtureRequest, cluster: Cluster, nginx: str) -> list[str]:
+    """Where clients connect. nginx would hide a fault, or avoid its node in the next test."""
+    return cluster.urls if {"faults", "outages"} & {*request.fixturenames} else [nginx]
+
+
+def _connected(driver: Driver, urls: list[str], keyspace: Keyspace) -> Iterator[Driver]:
+    driver.connect(urls=urls, keyspace=keyspace.name)
     yield driver
     driver.reset()
 
 
 @pytest.fixture
 def db(
-    drivers: Drivers, language: Language, cluster: Cluster, keyspace: Keyspace
+    drivers: Drivers, language: Language, urls: list[str], keyspace: Keyspace
 ) -> Iterator[Driver]:
     """The client under test."""
-    yield from _connected(drivers(language, "db"), cluster, keyspace)
+    yield from _connected(drivers(language, "db"), urls, keyspace)
 
 
 @pytest.fixture
 def other(
-    drivers: Drivers, language: Language, cluster: Cluster, keyspace: Keyspace
+    drivers: Drivers, language: Language, urls: list[str], keyspace: Keyspace
 ) -> Iterator[Driver]:
     """A second client of the same language, in its own process."""
-    yield from _connected(drivers(language, "other"), cluster, keyspace)
+    yield from _connected(drivers(language, "other"), urls, keyspace)
 
 
 @pytest.fixture
-def foreign(drivers: Drivers, cluster: Cluster, keyspace: Keyspace) -> Iterator[Driver]:
+def foreign(drivers: Drivers, urls: list[str], keyspace: Keyspace) -> Iterator[Driver]:
     """A Python client, whatever the language under test."""
-    yield from _connected(drivers(PYTHON, "foreign"), cluster, keyspace)
+    yield from _connected(drivers(PYTHON, "foreign"), urls, keyspace)
 
 
 @pytest.fixture

@@ -14,6 +14,8 @@ import pytest
 from languages import Language
 
 _BINARY = {"key", "value", "prefix", "start", "end", "if_value", "map", "set"}
+CLOCK_OFFSETS = {"db": -5 * 3600, "other": 7 * 3600, "foreign": -3 * 3600}
+"""Seconds by which the wall clock is wrong in the driver of each fixture."""
 
 
 def command(op: str, **fields: Any) -> dict[str, Any]:
@@ -44,20 +46,40 @@ def _decode(fields: dict[str, Any]) -> dict[str, Any]:
     return fields | {name: b64decode(fields[name], validate=True) for name in names}
 
 
+def _wrong_clock(offset_seconds: int) -> dict[str, str]:
+    """Returns the environment that shifts the wall clock, but not the monotonic clock."""
+    if not (library := next(Path("/usr").glob("lib/*/faketime/libfaketimeMT.so.1"), None)):
+        pytest.fail("libfaketime is missing: install it", pytrace=False)
+    return {
+        "LD_PRELOAD": str(library),
+        "FAKETIME": f"{offset_seconds:+}",
+        "FAKETIME_DONT_FAKE_MONOTONIC": "1",
+        # With this workaround, the JVM's timed waits end at once.
+        "FAKETIME_FORCE_MONOTONIC_FIX": "0",
+    }
+
+
 class Driver:
     """A driver's process. It is killed if an answer takes over `timeout_seconds`."""
 
-    def __init__(self, language: Language, timeout_seconds: float = 60) -> None:
+    def __init__(
+        self,
+        language: Language,
+        clock_offset: int = CLOCK_OFFSETS["db"],
+        timeout_seconds: float = 60,
+        **environment: str,
+    ) -> None:
         if not os.access(program := language.command[0], os.X_OK):
             pytest.fail(f"{program} is missing: run clients/{language.name}/check", pytrace=False)
         self.language, self._timeout_seconds = language, timeout_seconds
         self._settings: dict[str, Any] = {}
         self._open: set[str] = set()
+        inherited = {name: it for name, it in os.environ.items() if not name.startswith("DUNLIN_")}
         self._process = subprocess.Popen(
             language.command,
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,
-            env={name: it for name, it in os.environ.items() if not name.startswith("DUNLIN_")},
+            env=inherited | _wrong_clock(clock_offset) | environment,
         )
 
     @property

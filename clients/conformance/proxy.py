@@ -73,7 +73,7 @@ class Proxy:
         return sum(it.status is None and it.method not in _READS for it in self.requests)
 
     def forget_connections(self) -> None:
-        """Drops all later requests on the open connections, like a balancer that lost its table."""
+        """Drops all later traffic on the open connections, like a balancer that lost its table."""
         self._forgotten = self.connections
 
     def close(self) -> None:
@@ -91,7 +91,7 @@ class Proxy:
     def _forward(self, node: Node, client: socket.socket, number: int) -> None:
         sent: list[Request] = []
         with suppress(OSError), client, client.makefile("rb") as source, _connect(node) as upstream:
-            relay = _spawn(_relay, upstream, client, sent)
+            relay = _spawn(_relay, upstream, client, sent, lambda: number <= self._forgotten)
             try:
                 while True:
                     self.requests.append(request := _read(node, source, client))
@@ -122,9 +122,16 @@ def problem(status: int, code: str, **fields: object) -> bytes:
     return response(status, "Content-Type: application/problem+json", body=body)
 
 
-def _relay(upstream: socket.socket, client: socket.socket, sent: list[Request]) -> None:
+def _relay(
+    upstream: socket.socket,
+    client: socket.socket,
+    sent: list[Request],
+    is_forgotten: Callable[[], bool],
+) -> None:
     with suppress(OSError):
         while (part := upstream.recv(1 << 16)) and sent:
+            if is_forgotten():
+                continue
             sent[-1].status = sent[-1].status or int(part.split(maxsplit=2)[1])
             sent[-1].response_bytes += len(part)
             time.sleep(sent[-1].response_delay_seconds)

@@ -4,6 +4,7 @@ import asyncio
 import hashlib
 import json
 import sys
+import time
 from base64 import b64decode, b64encode
 from typing import Any
 
@@ -13,6 +14,7 @@ from dunlin import AsyncClient, AsyncLock, AsyncWatch, DunlinError, Entry, Writt
 Fields = dict[str, Any]
 
 _WRITES = {"put", "delete", "expire", "incr", "append", "update", "upload", "add", "remove"}
+_last_error: DunlinError | None = None
 
 
 def _parse(fields: Fields) -> Fields:
@@ -24,7 +26,7 @@ def _parse(fields: Fields) -> Fields:
             fields[name] = b64decode(it)
         elif name in ("by", "min", "max"):
             fields[name] = int(it)
-        elif name in ("timeout", "cancel_after", "lease", "wait"):
+        elif name in ("timeout", "cancel_after", "lease", "wait", "ttl_if_new"):
             fields[name] = it / 1000
         elif name == "ttl":
             fields[name] = it / 1000 or "never"
@@ -61,6 +63,8 @@ def _sum(number: int | None) -> str | None:
 
 
 def _failure(error: DunlinError) -> Fields:
+    global _last_error
+    _last_error = error
     in_doubt = isinstance(error, dunlin.OutcomeUnknown)
     fields: Fields = {"code": error.code, "in_doubt": in_doubt, "message": str(error)}
     current = {
@@ -143,7 +147,6 @@ class Interpreter:
         self._watches: dict[str, AsyncWatch] = {}
         self._locks: dict[str, AsyncLock] = {}
         self._superseded: list[str] = []
-        self._error: DunlinError | None = None
 
     async def answer(self, command: Fields) -> Fields:
         run = self._connect if command["op"] == "connect" else self._run
@@ -151,7 +154,6 @@ class Interpreter:
             async with asyncio.timeout(command.get("cancel_after")):
                 return {"ok": await run(command)}
         except DunlinError as error:
-            self._error = error
             return _failure(error)
         except TimeoutError:
             # `CancelledError` has no fields. The client documents any cancelled write as in doubt.
@@ -204,8 +206,10 @@ class Interpreter:
             case "listing":
                 return await _listing(db, command["prefix"])
             case "settle":
-                assert isinstance(self._error, dunlin.OutcomeUnknown)
-                return await db.settle(self._error)
+                assert isinstance(_last_error, dunlin.OutcomeUnknown)
+                return await db.settle(_last_error)
+            case "clock":
+                return time.time_ns() // 1_000_000
             case "attempts":
                 return [
                     [it.method, it.path, it.retries, it.status or 0, it.error is not None]
@@ -245,6 +249,8 @@ class Interpreter:
                 return self._sessions[name].session_token
             case "watch":
                 self._watches[name] = await db.watch(**_arguments(command)).__aenter__()
+            case "watch_token":
+                return self._watches[name].token
             case "next":
                 it = await anext(self._watches[name])
                 return {"type": it.kind, "key": _base64(it.key), "value": _base64(it.value)}

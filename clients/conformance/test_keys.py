@@ -5,6 +5,8 @@ import random
 import time
 from typing import Any
 
+from dunlin.testing import Cluster
+
 from driver import Driver, command, ok, refusal
 from keyspace import Keyspace
 from waiting import wait_until
@@ -34,7 +36,8 @@ def test_put_get_and_delete(db: Driver) -> None:
     db("delete", key="k")
 
 
-def test_odd_keys_are_stored_exactly(db: Driver, keyspace: Keyspace) -> None:
+def test_odd_keys_are_stored_exactly(db: Driver, cluster: Cluster, keyspace: Keyspace) -> None:
+    db.connect(urls=cluster.urls)
     for key in ODD_KEYS:
         db("put", key=key, value=key)
         db("append", key=key, value=key)
@@ -176,3 +179,21 @@ def test_a_fenced_put_must_sort_after_the_value(db: Driver, keyspace: Keyspace) 
     assert db.refusal("put", key="k", value="a", if_after=True) == "PRECONDITION_FAILED"
     db("put", key="k", value="c", if_after=True)
     assert keyspace.contents() == {b"k": b"c"}
+
+
+def test_a_ttl_can_apply_to_new_values_only(db: Driver) -> None:
+    for hours in (1, 2):
+        db("incr", key="sum", by="1", ttl_if_new=hours * HOUR)
+        db("append", key="log", value="x", ttl_if_new=hours * HOUR)
+        assert (hours_left(db, "sum"), hours_left(db, "log")) == (1, 1)
+
+
+def test_a_changed_default_ttl_reaches_a_busy_client(db: Driver, keyspace: Keyspace) -> None:
+    for _ in range(10):
+        db("put", key="k", value="v", level="one")
+    keyspace.alter(ttl="5h")
+    end = time.monotonic() + 1.1
+    while time.monotonic() < end:
+        db("put", key="k", value="v", level="one")
+    db("put", key="last", value="v", level="all")
+    assert hours_left(db, "last") == 5

@@ -1,6 +1,7 @@
 """Consistency levels, the order of plain writes, and sessions."""
 
 import time
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -8,7 +9,7 @@ import httpx
 import pytest
 from dunlin.testing import Cluster, Faults
 
-from driver import Driver, command, ok, refusal
+from driver import CLOCK_OFFSETS, Driver, command, ok, refusal
 from keyspace import Keyspace
 from proxy import Proxy, Request, response
 from waiting import wait_until_whole
@@ -17,6 +18,11 @@ from waiting import wait_until_whole
 def check_needs_a_majority(db: Driver, *writes: dict[str, Any]) -> None:
     for answer in db("parallel", items=[it | {"timeout": 700} for it in writes]):
         assert db.is_in_doubt(answer) or refusal(answer) in ("UNAVAILABLE", "READ_TIMEOUT")
+
+
+def test_the_wall_clocks_are_wrong(db: Driver, other: Driver, foreign: Driver) -> None:
+    for role, driver in {"db": db, "other": other, "foreign": foreign}.items():
+        assert driver("clock") / 1000 - time.time() == pytest.approx(CLOCK_OFFSETS[role], abs=60)
 
 
 def test_writes_at_one_succeed_in_a_minority(
@@ -223,3 +229,58 @@ def test_a_session_takes_serial_writes(db: Driver) -> None:
 def test_an_update_is_serial_at_any_level(db: Driver, keyspace: Keyspace) -> None:
     db("update", key="k", value="v", level="one")
     assert keyspace.contents() == {b"k": b"v"}
+
+
+@pytest.mark.parametrize(
+    "level",
+    ["one", "2", "quorum", "all", "local-one", "local-quorum", "each-quorum", "bounded(9s)"],
+)
+def test_serial_writes_take_any_level(
+    db: Driver, keyspace: Keyspace, tmp_path: Path, level: str
+) -> None:
+    run = partial(db, level=level)
+    version = run("put", key="k", value="0", if_absent=True)
+    assert (
+        db.refusal("put", key="k", value="", if_absent=True, level=level) == "PRECONDITION_FAILED"
+    )
+    run("put", key="k", value="1", if_version=version)
+    run("put", key="k", value="2", if_value="1")
+    run("put", key="k", value="3", if_after=True)
+    run("incr", key="k", by="1")
+    run("append", key="k", value="0")
+    run("expire", key="k", ttl=60_000)
+    run("update", key="k", value="0")
+    run("update_many", items=[command("append", key="k", value="0")])
+    run("transact", items=[command("incr", key="k", by="1")])
+    (path := tmp_path / "value").write_bytes(bytes(300_000))
+    run("upload", key="large", path=str(path), if_absent=True)
+    run("delete", key="large", if_present=True)
+    items = [
+        command("incr", key="k", by="1"),
+        command("put", key="plain", value="v"),
+        command("put", key="new", value="v", if_absent=True),
+        command("get", key="missing"),
+        command("put", key="tagged", value="v", if_absent=True, attributes={"a": "b"}),
+    ]
+    total, plain, new, missing, _ = map(ok, run("batch", items=items))
+    assert (total, missing) == ("4002", None)
+    assert [plain, new] == [db("get", key=it, level="all")["version"] for it in ("plain", "new")]
+    assert keyspace.contents() == {b"k": b"4002", b"plain": b"v", b"new": b"v", b"tagged": b"v"}
+
+
+def test_only_the_serial_writes_of_a_call_leave_its_level(
+    db: Driver, cluster: Cluster, outages: Faults
+) -> None:
+    db.connect(urls=cluster.urls[:1])
+    outages.partition(3)
+    plain = command("put", key="plain", value="v", if_absent=False)
+    items = [command("incr", key="n", by="1"), plain, command("get", key="missing")]
+    total, *others = db("batch", items=items, level="all", timeout=2000)
+    assert ok(total) == "1"
+    assert all("error" in it for it in others), others
+    db.connect(urls=cluster.urls[2:])
+    check_needs_a_majority(
+        db,
+        command("put", key="k", value="v", if_absent=True, level="one"),
+        command("incr", key="n", by="1", level="one"),
+    )

@@ -75,3 +75,11 @@ def test_an_isolated_holder_gives_up_before_its_successor_starts(
     assert lock(other, wait=30_000) > token
     assert db("held", name="job") is False
     assert any(it.status is None for it in proxy.requests)
+
+
+def test_a_waiter_takes_over_from_a_crashed_holder(db: Driver, other: Driver) -> None:
+    token = lock(other, lease=1500)
+    other.close()
+    assert lock(db) is None
+    successor = lock(db, wait=15_000)
+    assert len(successor) == 26 and successor > token

@@ -167,6 +167,7 @@ def test_misuse_is_refused(db: Driver, keyspace: Keyspace) -> None:
         assert "merging keyspace" in error["message"] and not error["in_doubt"]
     assert db.refusal("remove", set="s", key="") == "INVALID_KEY"
     assert db.refusal("put", map="m", key="a", value="v" * 300_000) == "VALUE_TOO_LARGE"
+    assert db.refusal("delete", key="s/set/a", if_present=True, level="one") == "INVALID_LEVEL"
     assert "merging" in db.ask("lock", name="l", lease=5000, wait=0)["error"]["message"]
     error = db.ask("transact", items=[command("delete", key="s/set/a")])["error"]
     assert "merging" in error["message"] and not error["in_doubt"]

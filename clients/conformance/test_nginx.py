@@ -1,48 +1,15 @@
-"""The clients behind nginx, with the configuration of the manual."""
+"""Faults and odd keys behind nginx. Other tests use nginx only while they inject no fault."""
 
 import hashlib
-import re
-import shutil
-import socket
-import subprocess
-from collections.abc import Iterator
-from pathlib import Path
 
 import pytest
-from dunlin.testing import Cluster, Faults
+from dunlin.testing import Faults
 
 from driver import Driver, command, ok
 from keyspace import Keyspace
-from waiting import wait_until
+from test_keys import ODD_KEYS
 
-MANUAL = Path(__file__).resolve().parents[2] / "docs/http.md"
 ODD = sorted([b"a/b", b"a//b", b"a%2Fb", b"..", b"../x", b"a:batch", b"\xff +?#&"])
-
-
-@pytest.fixture(scope="module")
-def nginx(cluster: Cluster, tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
-    program = shutil.which("nginx") or pytest.fail("nginx is missing: install it", pytrace=False)
-    with socket.create_server(("127.0.0.1", 0)) as free:
-        host, port = free.getsockname()
-    [block] = re.findall(r"(?s)```nginx\n(.*?)```", MANUAL.read_text())
-    addresses = {f"748{at}": it.rpartition(":")[2] for at, it in enumerate(cluster.urls)}
-    block = re.sub(r"(?<=:)(748\d|8080)", lambda it: addresses.get(it[0], str(port)), block)
-    folder = tmp_path_factory.mktemp("nginx")
-    kinds = "client_body", "proxy", "fastcgi", "uwsgi", "scgi"
-    paths = "".join(f"{it}_temp_path {it};" for it in kinds)
-    head = "daemon off; master_process off; pid pid; events {}"
-    (folder / "conf").write_text(f"{head} http {{ access_log off; {paths} {block} }}")
-
-    def listens() -> bool:
-        with socket.socket() as probe:
-            return probe.connect_ex((host, port)) == 0
-
-    with subprocess.Popen([program, "-p", folder, "-c", "conf", "-e", "log"]) as process:
-        try:
-            wait_until(listens)
-            yield f"http://{host}:{port}"
-        finally:
-            process.terminate()
 
 
 @pytest.fixture(autouse=True)
@@ -58,6 +25,17 @@ def test_keys_values_and_ranges_pass_unchanged(db: Driver) -> None:
     db("put", key="large", value=(value := bytes(range(251)) * 8000))
     part = db("download", key="large", offset=1_000_000, length=300_000)
     assert part["sha256"] == hashlib.sha256(value[1_000_000:1_300_000]).hexdigest()
+
+
+def test_only_nul_and_paths_above_the_root_need_a_batch(db: Driver, keyspace: Keyspace) -> None:
+    refused = [b"../../../../x", *(it for it in ODD_KEYS if 0 in it)]
+    for key in {*ODD_KEYS} - {*refused}:
+        db("put", key=key, value=key)
+        assert db("get", key=key)["value"] == key
+        assert db("scan", prefix=key, start=key, limit=1)[0]["key"] == key
+    assert {db.refusal("get", key=it) for it in refused} == {"BAD_FRAME"}
+    assert all(map(ok, db("batch", items=[command("put", key=it, value=it) for it in refused])))
+    assert keyspace.contents() == {it: it for it in ODD_KEYS + refused}
 
 
 def test_writes_apply_once_after_lost_replies(

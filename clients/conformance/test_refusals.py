@@ -1,4 +1,4 @@
-"""Refusals are definite, and are not retried."""
+"""Refusals are definite. Only transient ones are retried."""
 
 import itertools
 from collections.abc import Iterator
@@ -10,7 +10,7 @@ from dunlin.testing import Cluster
 
 from driver import Driver, command, refusal
 from keyspace import Keyspace
-from proxy import Proxy
+from proxy import Proxy, problem
 from waiting import wait_until
 
 
@@ -55,3 +55,17 @@ def test_a_full_keyspace_takes_one_attempt(db: Driver, proxy: Proxy, full: Keysp
     db.connect(keyspace=full.name)
     check_refused_at_once(db, proxy, "KEYSPACE_FULL", b"v")
     assert b"k" not in full.contents()
+
+
+@pytest.mark.parametrize("level", [None, "one"], ids=["default", "one"])
+def test_a_throttled_write_backs_off(
+    db: Driver, keyspace: Keyspace, proxy: Proxy, level: str | None
+) -> None:
+    throttled = problem(429, "TOO_MANY_REQUESTS", in_doubt=False, retry="same")
+    proxy.intercept = lambda it: throttled if it.is_write else None
+    assert db.refusal("put", key="k", value="v", level=level, timeout=1500) == "TOO_MANY_REQUESTS"
+    assert len({it.node for it in proxy.writes}) == 3 and len(proxy.writes) < 100
+    proxy.requests.clear()
+    proxy.intercept = lambda it: throttled if it.is_write and len(proxy.writes) < 5 else None
+    db("put", key="k", value="v", level=level)
+    assert keyspace.contents() == {b"k": b"v"}

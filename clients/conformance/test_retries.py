@@ -232,3 +232,38 @@ def test_a_write_whose_condition_has_failed_is_settled(
         assert db.is_in_doubt(db.ask("put", key="k", value="v", if_absent=True, timeout=1000))
     assert db("settle") is None
     assert keyspace.contents() == {b"k": b"taken"}
+
+
+@pytest.mark.parametrize("fault", ["lose_reply", "cut"])
+def test_an_item_of_a_batch_is_settled(
+    db: Driver, keyspace: Keyspace, faults: Faults, fault: str
+) -> None:
+    items = [command("incr", key=key, by="1") for key in "ab"]
+    db("delete", key="warm-up")
+    with getattr(faults, fault)(only="writes"):
+        assert all(map(db.is_in_doubt, db("batch", items=items, timeout=1000)))
+    with faults.cut():
+        assert db.is_in_doubt(db.ask("settle", timeout=500))
+    version = db("settle")
+    assert version or fault == "cut"
+    assert db("settle") == version
+    entry = db("get", key="b")
+    assert (entry and (entry["version"], entry["value"])) == (version and (version, b"1"))
+    assert keyspace.contents().get(b"a") == (None if fault == "cut" else b"1")
+
+
+@pytest.mark.parametrize("name", ["put", "put_at_one", "put_if", "batch_put", "batch_at_one"])
+def test_a_retry_succeeds_after_the_default_ttl_has_changed(
+    db: Driver, keyspace: Keyspace, proxy: Proxy, name: str
+) -> None:
+    def alter(request: Request) -> bytes | None:
+        if not (request.is_write and len(proxy.writes) == 2 and request.send_copy() < 300):
+            return None
+        keyspace.alter(ttl="5h")
+        return b""
+
+    prepare(db, name)
+    proxy.intercept = alter
+    ok(write(db, name))
+    entry = db("get", key="k", level="all")
+    assert (entry["value"], entry["expires_at_millis"]) == (b"2", None)

@@ -160,3 +160,20 @@ def test_the_end_of_the_initial_listing_is_reported(db: Driver, count: int) -> N
     keys = {b"k%d" % it for it in range(count)}
     db("batch", items=[command("put", key=it, value="v") for it in keys], level="all")
     assert {it["key"] for it in db("listing", prefix="k")} == keys
+
+
+def test_another_client_resumes_from_a_token(db: Driver, other: Driver, keyspace: Keyspace) -> None:
+    db("watch", name="w", prefix="k")
+    keyspace.put("k1", "seen", level="all")
+    db.changes_until("w", b"k1", b"seen")
+    token = db("watch_token", name="w")
+    db("close", name="w")
+    keyspace.delete("k1")
+    other("watch", name="w", prefix="k", resume=token, initial=True)
+    assert "reset" not in {it["type"] for it in other.changes_until("w", b"k1", None)}
+
+
+def test_a_watch_fails_if_its_keyspace_is_dropped(db: Driver, http: httpx.Client) -> None:
+    db("watch", name="w", key="k", keyspace=(dropped := Keyspace(http)).name)
+    dropped.drop()
+    assert db.refusal("next", name="w", cancel_after=30_000) == "UNKNOWN_KEYSPACE"

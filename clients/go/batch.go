@@ -26,22 +26,33 @@ const (
 // ops. If such a request fails as a whole, later ops are not sent.
 //
 // The results are complete even with an error. That is the first item's error that is in doubt, or
-// else the first one other than a get's [ErrNotFound].
+// else the first one other than a get's [ErrNotFound]. To settle, use each result's own error.
 func (c *Client) Batch(ctx context.Context, ops ...Op) ([]Result, error) {
 	c = c.pinned()
 	results := make([]Result, len(ops))
+	// A request has one level, so the serial writes may need their own.
+	var atLevel, serial []batchItem
+	for i, op := range ops {
+		if item := (batchItem{op: op, result: &results[i]}); c.leavesLevel(op) {
+			serial = append(serial, item)
+		} else {
+			atLevel = append(atLevel, item)
+		}
+	}
 	var stopped, first error
-	for start, end := 0, 0; start < len(ops); start = end {
-		end = start + chunkLen(ops[start:])
-		if stopped == nil {
-			stopped = c.runChunk(ctx, ops[start:end], results[start:end])
-			continue
-		}
-		if errors.Is(stopped, ErrInDoubt) {
-			stopped = ErrReadTimeout.with("not sent, since an earlier part of the batch failed")
-		}
-		for i := start; i < end; i++ {
-			results[i].Err = stopped
+	for _, items := range [][]batchItem{atLevel, serial} {
+		for len(items) > 0 {
+			chunk := items[:chunkLen(items)]
+			if items = items[len(chunk):]; stopped == nil {
+				stopped = c.viewFor(chunk[0].op).runChunk(ctx, chunk)
+				continue
+			}
+			if errors.Is(stopped, ErrInDoubt) {
+				stopped = ErrReadTimeout.with("not sent, since an earlier part of the batch failed")
+			}
+			for _, item := range chunk {
+				item.result.Err = stopped
+			}
 		}
 	}
 	for i, op := range ops {
@@ -52,20 +63,26 @@ func (c *Client) Batch(ctx context.Context, ops ...Op) ([]Result, error) {
 			first = err
 		}
 	}
+	if doubt, ok := first.(*Error); ok && doubt.settle != nil {
+		// Settling one item says nothing about the others.
+		whole := *doubt
+		whole.settle, first = nil, &whole
+	}
 	return results, first
 }
 
-// chunkLen returns how many of the ops fit into one request.
-func chunkLen(ops []Op) int {
+// chunkLen returns how many of the items fit into one request.
+func chunkLen(items []batchItem) int {
 	size := 0
-	for i, op := range ops {
+	for i, item := range items {
+		op := item.op
 		expected, _ := op.fields["if_value_base64"].(string)
 		size += (len(op.key)+len(op.value))/3*4 + len(expected) + itemOverheadBytes
 		if i == maxBatchItems || i > 0 && size > maxBatchBytes {
 			return i
 		}
 	}
-	return len(ops)
+	return len(items)
 }
 
 type batchItem struct {
@@ -91,14 +108,14 @@ func (b batchReply) valid() bool {
 }
 
 // runChunk fills in all results. It also returns the error of a request that failed as a whole.
-func (c *Client) runChunk(ctx context.Context, ops []Op, results []Result) error {
+func (c *Client) runChunk(ctx context.Context, chunk []batchItem) error {
 	var items []batchItem
 	var singles []func()
-	for i, op := range ops {
-		if op.verb == "" || op.err != nil || op.needsRaw() {
-			singles = append(singles, func() { results[i] = c.begin(ctx).do(op) })
+	for _, item := range chunk {
+		if op := item.op; op.verb == "" || op.err != nil || op.needsRaw() {
+			singles = append(singles, func() { *item.result = c.begin(ctx).do(op) })
 		} else {
-			items = append(items, batchItem{op: op, result: &results[i]})
+			items = append(items, item)
 		}
 	}
 	k := c.begin(ctx)
@@ -112,7 +129,7 @@ func (c *Client) runChunk(ctx context.Context, ops []Op, results []Result) error
 		own, writes := *k, item.op.verb != "get"
 		own.id, own.retries.inDoubt = item.id, writes && k.retries.inDoubt
 		switch {
-		case err != nil && own.retries.inDoubt == k.retries.inDoubt:
+		case err != nil && !k.retries.inDoubt:
 			item.result.Err = err
 		case err == nil && !writes && replies[i].Code == ErrInvalidArgument.Code:
 			// The value is too large for a batch.
@@ -120,7 +137,10 @@ func (c *Client) runChunk(ctx context.Context, ops []Op, results []Result) error
 		case err == nil && own.record(replies[i].failure(writes)):
 			retried = append(retried, func() { *item.result = own.do(item.op) })
 		default:
-			item.result.Err = own.giveUp()
+			item.result.Err = own.settleable(own.giveUp(), func(k *call) (Version, error) {
+				result := k.do(item.op)
+				return result.Version, result.Err
+			})
 		}
 	}
 	runConcurrently(append(retried, singles...))

@@ -8,8 +8,11 @@ package dunlin
 import (
 	"cmp"
 	"context"
+	"log/slog"
 	"math/rand/v2"
 	"net/http"
+	"slices"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -49,17 +52,18 @@ type Client struct {
 
 // cluster is the state that all views share.
 type cluster struct {
-	urls        []string
-	token       string
-	transports  []*http.Transport // one for each node
-	slots       chan struct{}     // has an element for each call that runs
-	keyspaceIDs sync.Map          // the id that each name had in the latest response
-	onAttempt   func(context.Context, Attempt)
-	traceparent func(context.Context) string
-	preferred   atomic.Int32
-	clock       idClock
-	lifetime    context.Context
-	shutDown    context.CancelCauseFunc
+	urls         []string
+	token        string
+	transports   []*http.Transport // one for each node
+	slots        chan struct{}     // has an element for each call that runs
+	keyspaceIDs  sync.Map          // the id that each name had in the latest response
+	warnedLevels sync.Map
+	onAttempt    func(context.Context, Attempt)
+	traceparent  func(context.Context) string
+	preferred    atomic.Int32
+	clock        idClock
+	lifetime     context.Context
+	shutDown     context.CancelCauseFunc
 }
 
 // New returns a client, which connects on first use.
@@ -87,12 +91,40 @@ func (c *Client) Close() error {
 	return nil
 }
 
-// At returns a view that uses this level. Conditional writes, Incr, Append and Expire are always
-// serial, so call them without a level. Update ignores the level.
+// At returns a view that uses this level for reads and plain writes. Conditional writes, Incr,
+// Append, Expire, updates and transactions stay serial, and wait only for a majority.
 func (c *Client) At(level Level) *Client {
 	view := *c
 	view.level = level
 	return &view
+}
+
+// refusesSerial reports whether a node would refuse a serial write at this level.
+func (l Level) refusesSerial() bool {
+	name := strings.ToLower(string(l))
+	return name != "" && name != "serial" && name != "session" && !strings.HasPrefix(name, "bounded")
+}
+
+// serial returns the view of a serial write. It warns once of each level that may ask for more.
+func (c *Client) serial() *Client {
+	isCovered := slices.Contains([]Level{One, "1", LocalOne, Quorum}, c.level)
+	if c.level.refusesSerial() && !isCovered {
+		if _, isKnown := c.warnedLevels.LoadOrStore(c.level, true); !isKnown {
+			slog.Warn("dunlin: serial writes ignore the level, and wait for a majority", "ignored", c.level)
+		}
+	}
+	return c.At(Serial)
+}
+
+// leavesLevel reports whether op cannot run at the view's level.
+func (c *Client) leavesLevel(op Op) bool { return c.level.refusesSerial() && op.isSerial() }
+
+// viewFor returns the view in which op runs.
+func (c *Client) viewFor(op Op) *Client {
+	if c.leavesLevel(op) {
+		return c.serial()
+	}
+	return c
 }
 
 // In returns a view of another keyspace.

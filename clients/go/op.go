@@ -4,6 +4,7 @@ import (
 	"encoding/base64"
 	"math"
 	"net/url"
+	"strings"
 	"sync/atomic"
 	"time"
 )
@@ -156,6 +157,15 @@ func fieldOf(verb, name string, value any, otherwise string) Option {
 		op.require(op.verb == verb, otherwise)
 		field(name, value)(op)
 	}
+}
+
+func (op Op) isSerial() bool {
+	for name := range op.fields {
+		if strings.HasPrefix(name, "if_") {
+			return true
+		}
+	}
+	return op.verb == "incr" || op.verb == "append" || op.verb == "expire"
 }
 
 func (op Op) report(isSuperseded bool) {

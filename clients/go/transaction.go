@@ -137,7 +137,7 @@ func (c *Client) transact(ctx context.Context, ops []Op) (results []transactionR
 			items[i]["attributes"] = joinAttributes(op.attributes)
 		}
 	}
-	k := c.At(Serial).begin(ctx)
+	k := c.serial().begin(ctx)
 	r := k.client.kvRequest(http.MethodPost, ":transact")
 	r.setJSON(fields{"items": items}.encode())
 	send := func(k *call) *failure {

@@ -21,7 +21,7 @@ func (c *Client) Update(
 		return nil, update.err
 	}
 	// Each step gets a whole timeout, since a write that starts just before its end is in doubt.
-	serial, deadline := c.pinned().At(Serial), time.Now().Add(c.timeout)
+	serial, deadline := c.pinned().serial(), time.Now().Add(c.timeout)
 	for round := 0; ; round++ {
 		old, attributes, err := serial.begin(ctx).get(key)
 		if err != nil && !errors.Is(err, ErrNotFound) {

@@ -114,7 +114,7 @@ func (op Op) result(reply wireEntry) Result {
 }
 
 func (k *call) writeJSON(op Op) Result {
-	r := k.client.kvRequest(http.MethodPost, ":"+op.verb)
+	r := k.client.viewFor(op).kvRequest(http.MethodPost, ":"+op.verb)
 	r.setJSON(op.item().encode())
 	var reply wireEntry
 	err := k.write(r, func() (_ Version, f *failure) {
@@ -158,22 +158,29 @@ func (k *call) write(r *request, send func() (Version, *failure)) error {
 		version, f = send()
 		return f
 	}
-	err := k.run(attempt)
+	return k.settleable(k.run(attempt), func(k *call) (Version, error) {
+		err := k.run(attempt)
+		return version, err
+	})
+}
+
+// settleable lets [Client.Settle] continue the call with resend, if err is in doubt.
+func (k *call) settleable(err error, resend func(*call) (Version, error)) error {
 	var doubt *Error
 	if !errors.As(err, &doubt) || !doubt.InDoubt {
 		return err
 	}
 	var mu sync.Mutex
+	var version Version
 	doubt.settle = func(ctx context.Context, timeout time.Duration) (Version, error) {
 		mu.Lock()
 		defer mu.Unlock()
 		if k.retries.inDoubt {
 			next := k.client.WithTimeout(timeout).begin(ctx)
 			next.id, next.retries.inDoubt = k.id, true
-			if *k = *next; k.run(attempt) == nil {
-				k.retries.inDoubt = false
-			} else {
-				version = ""
+			*k = *next
+			if applied, err := resend(k); err == nil {
+				version, k.retries.inDoubt = applied, false
 			}
 		}
 		if k.retries.inDoubt {
@@ -184,9 +191,9 @@ func (k *call) write(r *request, send func() (Version, *failure)) error {
 	return doubt
 }
 
-// Settle resolves a single write or a transaction that is in doubt, by sending it again under its
-// id. It returns the version, or "" if the write never takes effect. Call it within two minutes. If
-// the outcome stays unknown, it returns the error again.
+// Settle resolves a write, a transaction or a batch's [Result] that is in doubt, by sending it
+// again under its id. It returns the version, or "" if the write never takes effect. Call it within
+// two minutes. If the outcome stays unknown, it returns the error again.
 func (c *Client) Settle(ctx context.Context, err error) (Version, error) {
 	var doubt *Error
 	switch {
@@ -204,7 +211,7 @@ func (c *Client) rawRequest(method string, op Op) (*request, error) {
 		return nil, ErrInvalidArgument.with(
 			"IfValue and IfAfter allow no attributes, and no value over 256 KiB: use IfVersion")
 	}
-	r := c.kvRequest(method, "/"+escape(op.key))
+	r := c.viewFor(op).kvRequest(method, "/"+escape(op.key))
 	for _, name := range []string{"ttl", "expires_at_millis"} {
 		if value, ok := op.fields[name]; ok {
 			r.set(name, fmt.Sprint(value))

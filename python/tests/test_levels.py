@@ -178,3 +178,12 @@ def test_a_resumed_session_writes_after_a_fast_clock(cluster: Cluster, db: Clien
         (session := ahead.session()).put("a", "first")
         behind.session(session.session_token).put("a", "second")
     assert db.get("a", level="all") == b"second"
+
+
+def test_a_serial_write_drops_the_level_of_its_call(caplog: pytest.LogCaptureFixture) -> None:
+    db, queries = mocked(*[DONE] * 5)
+    for level in ("one", "quorum", "all", "all", "session"):
+        db.put("k", "v", if_absent=True, level=level)
+    assert [it.get("consistency") for it in queries] == [None] * 4 + ["session"]
+    [warning] = caplog.messages
+    assert "'all'" in warning

@@ -9,7 +9,7 @@ import { Mutation } from "./mutation.js";
 import { warnOfCallOptions, warnOfOthers } from "./options.js";
 import { get } from "./read.js";
 import type { Bytes, Entry, LevelOptions, Write, Written } from "./types.js";
-import { write, writtenOf, type JsonWritten } from "./write.js";
+import { settleable, write, writtenOf, type JsonWritten } from "./write.js";
 
 /** A read or a write in a batch. */
 export type BatchItem = { op: "get"; key: Bytes } | Write;
@@ -40,6 +40,8 @@ interface JsonResults {
 /** What the request of a group says about one of its tasks. */
 interface Sent {
   task: Task;
+  /** The position in the batch. */
+  index: number;
   id?: WriteId;
   result?: JsonResult;
 }
@@ -50,22 +52,18 @@ export async function batch(
   options: LevelOptions,
 ): Promise<BatchResult[]> {
   scope = pinned(scope);
-  const tasks = items.map(taskOf);
+  const all = items.map((item, index): Sent => ({ task: taskOf(item), index }));
+  // A request has one level, so the serial writes may need their own.
+  const leaves = ({ task }: Sent) => task.op !== "get" && task.leaves(options.level);
   const results: BatchResult[] = [];
-  for (const group of groups(tasks)) {
-    try {
-      results.push(...(await Call.run(scope, options, (call) => runGroup(call, group))));
-    } catch (thrown) {
-      const error = asDunlinError(thrown);
-      if (results.length === 0 && !error.inDoubt) throw error;
-      // Only the writes that were sent are in doubt.
-      const definite = error.inDoubt ? asDunlinError(error.cause) : error;
-      const sent = new Set(group.filter((task) => task.op !== "get" && task.fitsJson));
-      for (const task of tasks.slice(results.length)) {
-        results.push({ status: "rejected", reason: sent.has(task) ? error : definite });
-      }
-      break;
-    }
+  let stopped: DunlinError | undefined;
+  for (const group of [...groups(all.filter((it) => !leaves(it))), ...groups(all.filter(leaves))]) {
+    stopped ??= await Call.run(scope, options, (call) => runGroup(call, group, results)).catch(
+      asDunlinError,
+    );
+    if (!stopped) continue;
+    if (results.length === 0) throw stopped;
+    for (const { index } of group) results[index] ??= { status: "rejected", reason: stopped };
   }
   return results;
 }
@@ -81,22 +79,23 @@ function taskOf(item: BatchItem | Mutation): Task {
   return { op: "get", key, size: key.length, fitsJson: true };
 }
 
-function* groups(tasks: Task[]): Generator<Task[]> {
-  let group: Task[] = [];
+function* groups(items: Sent[]): Generator<Sent[]> {
+  let group: Sent[] = [];
   let size = 0;
-  for (const task of tasks) {
+  for (const item of items) {
+    const { task } = item;
     if (group.length === MAX_ITEMS || (size > 0 && size + task.size > MAX_BYTES)) {
       yield group;
       [group, size] = [[], 0];
     }
-    group.push(task);
+    group.push(item);
     size += task.size;
   }
   if (group.length > 0) yield group;
 }
 
-async function runGroup(call: Call, group: Task[]): Promise<BatchResult[]> {
-  const items = group.map((task): Sent => ({ task }));
+/** Fills in results. If the request fails as a whole, only those of the writes in doubt. */
+async function runGroup(call: Call, items: Sent[], results: BatchResult[]): Promise<undefined> {
   const together = items.filter(({ task }) => task.fitsJson);
   const attempts = new Attempts(together.some(({ task }) => task.op !== "get"));
   const attempt = (node: URL) =>
@@ -106,12 +105,24 @@ async function runGroup(call: Call, group: Task[]): Promise<BatchResult[]> {
       }
       throw error;
     });
-  if (together.length > 0) await call.retry(attempt, attempts);
+  try {
+    if (together.length > 0) await call.retry(attempt, attempts);
+  } catch (thrown) {
+    const error = asDunlinError(thrown);
+    if (!error.inDoubt) throw error;
+    const cause = asDunlinError(error.cause);
+    for (const { task, id, index } of together) {
+      if (task.op === "get") continue;
+      const reason = failureOf(call, task, new Attempts(true, true), id, cause);
+      results[index] = { status: "rejected", reason };
+    }
+    throw cause;
+  }
 
-  const results: BatchResult[] = [];
-  const queue = items.entries();
+  const queue = items.values();
   const worker = async () => {
-    for (const [index, item] of queue) {
+    for (const item of queue) {
+      const { index } = item;
       try {
         results[index] = { status: "fulfilled", value: await finish(call, item, attempts.inDoubt) };
       } catch (error) {
@@ -120,7 +131,18 @@ async function runGroup(call: Call, group: Task[]): Promise<BatchResult[]> {
     }
   };
   await Promise.all(Array.from({ length: call.scope.session ? 1 : CONCURRENT_RETRIES }, worker));
-  return results;
+}
+
+/** Returns the error of an item that is not retried, but can be settled. */
+function failureOf(
+  call: Call,
+  task: Mutation,
+  attempts: Attempts,
+  id?: WriteId,
+  cause?: DunlinError,
+) {
+  const resend = async (current: Call) => (await write(current, task, attempts, id)).version;
+  return settleable(attempts.error(cause), call, attempts, resend);
 }
 
 /** Makes one attempt, and fills in the items' ids and results. */
@@ -136,7 +158,9 @@ async function send(call: Call, node: URL, items: Sent[]): Promise<void> {
       ? toJson({ op: "get", key_base64: task.key.toString("base64") })
       : task.json({ op: task.op, write_id: id?.text }),
   );
-  const query = { consistency: call.level, elapsed_millis: writes[0]?.id?.elapsedMillis() };
+  const first = items[0]?.task;
+  const consistency = first instanceof Mutation ? first.levelIn(call) : call.level;
+  const query = { consistency, elapsed_millis: writes[0]?.id?.elapsedMillis() };
   const request = postJson(`${call.path("kv")}:batch`, `{"items":[${json.join()}]}`, query);
   await call.send(node, request, async (response) => {
     const maxBytes = Math.min(items.length * MAX_RESULT_BYTES, MAX_RESPONSE_BYTES);
@@ -173,6 +197,6 @@ async function finish(
   if (!result) return write(call, task, attempts, id);
   call.scope.link.clock.noteError(call.scope.keyspace, result.code);
   const next = attempts.record(Failure.problem(result));
-  if (next === "fail") throw attempts.error();
+  if (next === "fail") throw failureOf(call, task, attempts, id);
   return write(call, task, attempts, next === "same" ? id : undefined);
 }

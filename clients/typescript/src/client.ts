@@ -86,7 +86,7 @@ export class Keyspace {
   async incr(
     key: Bytes,
     by: bigint | number = 1,
-    options: IncrOptions & CallOptions = {},
+    options: IncrOptions & LevelOptions = {},
   ): Promise<bigint | null> {
     return (await this.#write({ op: "incr", key, by }, options)).number;
   }
@@ -95,13 +95,13 @@ export class Keyspace {
   async append(
     key: Bytes,
     value: Bytes,
-    options: AppendOptions & CallOptions = {},
+    options: AppendOptions & LevelOptions = {},
   ): Promise<string> {
     return (await this.#write({ op: "append", key, value }, options)).version;
   }
 
   /** Sets a value's TTL, and returns its new version. Fails if the key has no value. */
-  async expire(key: Bytes, ttl: Ttl, options: Conditions & CallOptions = {}): Promise<string> {
+  async expire(key: Bytes, ttl: Ttl, options: Conditions & LevelOptions = {}): Promise<string> {
     return (await this.#write({ op: "expire", key, ttl }, options)).version;
   }
 
@@ -151,9 +151,9 @@ export class Keyspace {
   }
 
   /**
-   * Resolves a single write or a transaction that is in doubt, by sending it again under its id.
-   * Returns its version, or `null` if it never takes effect. Call it within two minutes. If the
-   * outcome stays unknown, it rejects with an error in doubt.
+   * Resolves a write, a transaction or a batch's item that is in doubt, by sending it again under
+   * its id. Returns its version, or `null` if it never takes effect. Call it within two minutes. If
+   * the outcome stays unknown, it rejects with an error in doubt.
    */
   async settle(error: unknown, options: CallOptions = {}): Promise<string | null> {
     warnOfOthers("settle", options, CALL);

@@ -14,7 +14,7 @@ import { DunlinError, invalid } from "./errors.js";
 import type { Call } from "./link/call.js";
 import { postJson, type Request } from "./link/transport.js";
 import { warnOnce } from "./options.js";
-import type { AppendOptions, Bytes, IncrOptions, PutOptions, Write } from "./types.js";
+import type { AppendOptions, Bytes, IncrOptions, Level, PutOptions, Write } from "./types.js";
 
 type AnyOptions = PutOptions & IncrOptions & AppendOptions & { by?: bigint | number };
 
@@ -82,6 +82,24 @@ export class Mutation {
     return this.attributes.length === 0 && (this.value?.length ?? 0) <= SMALL_VALUE_BYTES;
   }
 
+  /** Returns whether this is a serial write, which a node would refuse at `level`. */
+  leaves(level: Level | undefined): boolean {
+    if (!level || /^(serial$|session$|bounded)/i.test(String(level))) return false;
+    const { if_version, if_value_base64, if_absent, if_present, if_after } = this.#fields;
+    if (if_version || if_value_base64 !== undefined || if_absent || if_present || if_after)
+      return true;
+    return this.op !== "put" && this.op !== "delete";
+  }
+
+  /** Returns the level at which this write runs in a call. */
+  levelIn({ level }: Call): Level | undefined {
+    if (!this.leaves(level)) return level;
+    if (!["one", "1", "local-one", "quorum"].includes(String(level))) {
+      warnOnce(`serial writes ignore the level ${String(level)}, and wait for a majority`);
+    }
+    return "serial";
+  }
+
   /** The bytes of all fields of variable length. */
   get size(): number {
     return (
@@ -102,7 +120,7 @@ export class Mutation {
 
   request(call: Call, extra?: Query): Request {
     const { ttl, if_version, if_value_base64, if_absent, if_present } = this.#fields;
-    const query = { ...extra, consistency: call.level };
+    const query = { ...extra, consistency: this.levelIn(call) };
     if (this.op !== "put" || if_value_base64 !== undefined || this.#fields.if_after) {
       return postJson(`${call.path("kv")}:${this.op}`, this.json(), query);
     }

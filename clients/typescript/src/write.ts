@@ -60,21 +60,32 @@ export async function withId<T>(
   try {
     return await run(call);
   } catch (error) {
-    if (!(error instanceof DunlinError && error.inDoubt)) throw error;
-    // Once the outcome is known, another attempt must not start the write over.
-    let outcome: Promise<string | null> = Promise.reject(error);
-    outcome.catch(() => undefined);
-    const resend = async (options: CallOptions) => {
-      try {
-        return versionOf(await Call.run(call.scope, { ...options, level: call.level }, run));
-      } catch {
-        if (!attempts.inDoubt) return null;
-        throw error;
-      }
-    };
-    resends.set(error, (options) => (outcome = outcome.catch(() => resend(options))));
-    throw error;
+    if (!(error instanceof DunlinError)) throw error;
+    throw settleable(error, call, attempts, async (current) => versionOf(await run(current)));
   }
+}
+
+/** Returns `error`. If it is in doubt, `settle` then continues `attempts` with `run`. */
+export function settleable(
+  error: DunlinError,
+  { scope, level }: Call,
+  attempts: Attempts,
+  run: (call: Call) => Promise<string>,
+): DunlinError {
+  if (!error.inDoubt) return error;
+  // Once the outcome is known, another attempt must not start the write over.
+  let outcome: Promise<string | null> = Promise.reject(error);
+  outcome.catch(() => undefined);
+  const resend = async (options: CallOptions) => {
+    try {
+      return await Call.run(scope, { ...options, level }, run);
+    } catch {
+      if (!attempts.inDoubt) return null;
+      throw error;
+    }
+  };
+  resends.set(error, (options) => (outcome = outcome.catch(() => resend(options))));
+  return error;
 }
 
 export function settle(error: unknown, options: CallOptions): Promise<string | null> {

@@ -20,6 +20,8 @@ interface Command extends Partial<
   return_current?: boolean;
   traceparent?: string;
   max_calls?: number;
+  ttl_if_new?: number;
+  resume?: string;
   name: string;
   path: string;
   items: Command[];
@@ -87,6 +89,7 @@ function showResult(result: BatchResult, op?: string) {
 function writeOptions(command: Command) {
   return {
     ttl: command.ttl === 0 ? ("never" as const) : command.ttl,
+    ttlIfNew: command.ttl_if_new,
     attributes: command.attributes,
     ifVersion: command.if_version,
     ifValue: decode(command.if_value),
@@ -229,10 +232,17 @@ async function run(command: Command): Promise<unknown> {
     case "session_token":
       return required(sessions.get(name)).token;
     case "watch": {
-      const target = { key: decode(command.key), prefix, initial: command.initial };
+      const target = {
+        key: decode(command.key),
+        prefix,
+        initial: command.initial,
+        resume: command.resume,
+      };
       watches.set(name, await (collection ?? db).watch({ ...options, ...target }));
       return null;
     }
+    case "watch_token":
+      return required(watches.get(name)).token;
     case "next":
       return nextChange(required(watches.get(name)), signal);
     case "lock": {
@@ -253,6 +263,8 @@ async function run(command: Command): Promise<unknown> {
     }
     case "settle":
       return db.settle(lastError, { timeout });
+    case "clock":
+      return Date.now();
     case "attempts":
       return attempts;
     case "superseded":

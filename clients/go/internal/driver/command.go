@@ -38,11 +38,12 @@ type command struct {
 	KeepTTL      bool            `json:"keep_ttl"`
 	KeysOnly     bool            `json:"keys_only"`
 
-	ReturnCurrent  bool `json:"return_current"`
-	MaxCalls       int  `json:"max_calls"`
-	IfAfter        bool `json:"if_after"`
-	Offset, Length int64
-	Traceparent    string
+	ReturnCurrent       bool `json:"return_current"`
+	MaxCalls            int  `json:"max_calls"`
+	IfAfter             bool `json:"if_after"`
+	Offset, Length      int64
+	Traceparent, Resume string
+	TTLIfNew            millis `json:"ttl_if_new"`
 }
 
 func (c command) by() int64 {
@@ -67,6 +68,7 @@ func (c command) options() (options []dunlin.Option) {
 	}
 	add(c.TTL != nil, dunlin.TTL(c.ttl()))
 	add(true, dunlin.Superseded(&superseded))
+	add(c.TTLIfNew != 0, dunlin.TTLIfNew(c.TTLIfNew.duration()))
 	add(c.KeepTTL, dunlin.KeepTTL())
 	add(c.Attributes != nil, dunlin.Attributes(c.Attributes))
 	add(c.IfValue != nil, dunlin.IfValue(c.IfValue))
@@ -107,6 +109,7 @@ func answer(result any, err error) object {
 	if err == nil {
 		return object{"ok": result}
 	}
+	lastError.Store(&err)
 	e := &dunlin.Error{Code: "LOCAL"}
 	errors.As(err, &e)
 	current := map[int]object{}

@@ -2,7 +2,6 @@
 package main
 
 import (
-	"cmp"
 	"context"
 	"crypto/sha256"
 	"encoding/hex"
@@ -23,11 +22,13 @@ import (
 type driver struct {
 	client            *dunlin.Client
 	sessions, handles sync.Map
-	lastError         error
 	attempts          [][]any
 }
 
-var superseded atomic.Bool
+var (
+	superseded atomic.Bool
+	lastError  atomic.Pointer[error]
+)
 
 func main() {
 	var d driver
@@ -37,9 +38,7 @@ func main() {
 		if err := in.Decode(&c); err != nil {
 			log.Fatal(err)
 		}
-		result, err := d.run(c)
-		d.lastError = cmp.Or(err, d.lastError)
-		if err := out.Encode(answer(result, err)); err != nil {
+		if err := out.Encode(answer(d.run(c))); err != nil {
 			log.Fatal(err)
 		}
 	}
@@ -98,7 +97,7 @@ func (d *driver) run(c command) (any, error) {
 	case "listing":
 		return listing(ctx, db, string(c.Prefix))
 	case "settle":
-		if version, err := db.Settle(ctx, d.lastError); version != "" || err != nil {
+		if version, err := db.Settle(ctx, *lastError.Load()); version != "" || err != nil {
 			return version, err
 		}
 		return nil, nil
@@ -109,9 +108,12 @@ func (d *driver) run(c command) (any, error) {
 		return d.view(command{Session: c.Name}).SessionToken(), nil
 	case "watch":
 		options := dunlin.WatchOptions{Key: key, Prefix: string(c.Prefix), Initial: c.Initial}
+		options.Resume = c.Resume
 		watch, err := db.Watch(ctx, options)
 		d.handles.Store(c.Name, watch)
 		return nil, err
+	case "watch_token":
+		return handle.(*dunlin.Watch).Token(), nil
 	case "next":
 		change, err := handle.(*dunlin.Watch).Next(ctx)
 		return object{"type": change.Type, "key": []byte(change.Key), "value": change.Value}, err
@@ -130,6 +132,8 @@ func (d *driver) run(c command) (any, error) {
 			return nil, lock.Release(ctx)
 		}
 		return nil, handle.(*dunlin.Watch).Close()
+	case "clock":
+		return time.Now().UnixMilli(), nil
 	case "attempts":
 		return d.attempts, nil
 	case "superseded":

@@ -162,7 +162,7 @@ class Batch:
         return rounds
 
     def _cut(self, places: list[int]) -> Iterator[list[int]]:
-        """Cuts a round into requests. Serial writes have their own, because they take no level."""
+        """Cuts a round into requests. Serial writes have their own, to leave the level."""
         most = min(_REQUEST_ITEMS, max(_LEAST_ITEMS, -(-len(places) // _UNDER_WAY)))
         requests: list[list[int]] = [[], []]
         sizes = [0, 0]
@@ -199,7 +199,7 @@ class Batch:
             if item.op == "get":
                 self._results[at] = await scope.entry(item.key, self._level)
             else:
-                self._results[at] = await scope.write(item, None if item.is_serial else self._level)
+                self._results[at] = await scope.write(item, self._level)
         except DunlinError as error:
             self._fail(at, error)
         except Exception as cause:
@@ -221,7 +221,7 @@ class Batch:
 
     async def _together(self, places: list[int]) -> None:
         scope, items = self._scope, self._items
-        level = None if items[places[0]].is_serial else self._level
+        level = scope.level_of(self._level, items[places[0]].is_serial)
         attempts = scope.attempts()
         trials = {at: scope.trial(items[at], level) for at in places}
         # These wait for another id until all repetitions under the present one have ended.

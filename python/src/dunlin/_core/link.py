@@ -121,6 +121,7 @@ class Link:
             self.headers["authorization"] = f"Bearer {token}"
         self.clock, self.hooks = Clock(io.now), Hooks()
         self._overridden: dict[str, object] = {}
+        self._ignored_levels: set[str] = set()
         self.is_mocked = io.is_mock
         """Whether no response so far came from a real node. A mock may expect no `hello`."""
         self.keyspace_ids: dict[str, str] = {}
@@ -138,6 +139,13 @@ class Link:
                 "and need a majority: pass plain_writes=True to follow the keyspace",
                 keyspace,
                 level,
+            )
+
+    def warn_of_level(self, level: str) -> None:
+        if level not in self._ignored_levels:
+            self._ignored_levels.add(level)
+            logging.getLogger("dunlin").warning(
+                "serial writes ignore the level %r, and wait for a majority", level
             )
 
     def avoid(self, node: int) -> None:

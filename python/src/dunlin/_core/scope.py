@@ -72,8 +72,15 @@ class Scope:
         return Request(method, path, self.pin, query, session=self.session_at(level))
 
     def level_of(self, level: Level | None, is_serial: bool = False) -> Level | None:
-        """The default level is not for serial writes, which would refuse it."""
-        return self.level if level is None and not is_serial else level
+        """Returns the level of a request. A serial write drops one that a node would refuse."""
+        chosen = self.level if level is None else level
+        if not is_serial:
+            return chosen
+        if (name := forms.level_name(chosen)).startswith(("serial", "session", "bounded")):
+            return level
+        if name not in ("", "one", "1", "local-one", "quorum"):
+            self.link.warn_of_level(name)
+        return None
 
     def is_plain(self, level: Level | None, is_serial: bool) -> bool:
         name = forms.level_name(level)

@@ -7,6 +7,7 @@ import java.util.Collections;
 import java.util.Comparator;
 import java.util.List;
 import java.util.Optional;
+import java.util.stream.Collectors;
 
 /** The items of one batch request. Each keeps its own id and doubt across attempts. */
 final class Batch {
@@ -29,36 +30,47 @@ final class Batch {
   }
 
   private final Scope scope;
-  private final List<Item> items;
   private List<Item> pending;
   private long generatedAt;
   private boolean answered;
 
-  private Batch(Scope scope, List<Op> ops) {
+  private Batch(Scope scope, List<Item> items) {
     this.scope = scope;
-    items = ops.stream().map(Item::new).toList();
     pending = items.stream().filter(it -> it.op.fitsJson()).toList();
   }
 
   static List<Result> run(Scope scope, List<Op> ops) {
-    List<Result> results = new ArrayList<>();
-    while (results.size() < ops.size()) {
-      int end = results.size();
-      long bytes = 0;
-      while (end < ops.size() && end - results.size() < MAX_ITEMS && bytes < MAX_BYTES) {
-        bytes += ops.get(end++).jsonBytes();
-      }
-      var batch = new Batch(scope, ops.subList(results.size(), end));
-      Result unsent = batch.send();
-      for (Item item : batch.items) {
-        results.add(
-            item.result != null ? item.result : unsent != null ? unsent : batch.sendAlone(item.op));
-      }
-      if (unsent != null) {
-        results.addAll(Collections.nCopies(ops.size() - end, unsent));
+    List<Item> items = ops.stream().map(Item::new).toList();
+    // A request has one level, so the serial writes may need their own.
+    var leaving = items.stream().collect(Collectors.partitioningBy(it -> scope.leavesLevel(it.op)));
+    Result unsent = null;
+    for (List<Item> rest : List.of(leaving.get(false), leaving.get(true))) {
+      for (int start = 0, end = 0; start < rest.size(); start = end) {
+        long bytes = 0;
+        while (end < rest.size() && end - start < MAX_ITEMS && bytes < MAX_BYTES) {
+          bytes += rest.get(end++).op.jsonBytes();
+        }
+        List<Item> part = rest.subList(start, end);
+        var batch = new Batch(scope.of(part.get(0).op), part);
+        unsent = unsent != null ? unsent : batch.send();
+        for (Item item : part) {
+          if (item.result == null) {
+            item.result = unsent != null ? unsent : batch.sendAlone(item.op);
+          }
+        }
       }
     }
-    return List.copyOf(results);
+    return items.stream().map(it -> it.result).toList();
+  }
+
+  /** Returns the result of an item that is not retried, but can be settled. */
+  private Result failed(Item item, Failure failure) {
+    DunlinException error = failure.toException(item.inDoubt);
+    if (item.inDoubt) {
+      Call.Attempt<String> resend = call -> Writes.attempt(scope, item.op).run(call).version();
+      error.doubt = new Doubt(Call.inDoubt(scope, item.id, generatedAt), resend);
+    }
+    return new Result.Failed(error);
   }
 
   /** Returns the result for all unsent items if the whole request failed, and otherwise null. */
@@ -77,7 +89,7 @@ final class Batch {
       for (Item item : pending) {
         Failure failure =
             item.failure == null || last.next == Failure.Next.FAIL ? last : item.failure;
-        item.result = new Result.Failed(failure.toException(item.inDoubt));
+        item.result = failed(item, failure);
       }
       return answered ? null : new Result.Failed(last.toException(false));
     }
@@ -172,7 +184,7 @@ final class Batch {
     if (!write && failure.code.equals("NOT_FOUND")) {
       item.result = new Result.Read(Optional.empty());
     } else if (failure.next == Failure.Next.FAIL && !tooLargeForBatch) {
-      item.result = new Result.Failed(failure.toException(item.inDoubt));
+      item.result = failed(item, failure);
     }
     return failure.next == Failure.Next.SAME_ID;
   }

@@ -29,6 +29,7 @@ final class Call {
     this.scope = scope;
     pin = scope.pin() != null ? scope.pin() : new Pin(false);
     transport = scope.transport();
+    isExempt = scope.isExempt();
     retry = new Retry(transport.nodes.size(), scope.timeoutMillis());
     deadline = Time.now() + scope.timeoutMillis();
   }
@@ -66,7 +67,12 @@ final class Call {
 
   /** Returns a call that continues this one, which is in doubt, with a new deadline. */
   Call resumed(long timeoutMillis) {
-    var next = new Call(scope.withTimeout(timeoutMillis));
+    return inDoubt(scope.withTimeout(timeoutMillis), writeId, generatedAt);
+  }
+
+  /** Returns a call that continues a write in doubt. */
+  static Call inDoubt(Scope scope, String writeId, long generatedAt) {
+    var next = new Call(scope);
     next.writeId = writeId;
     next.generatedAt = generatedAt;
     next.retry.inDoubt = true;

@@ -57,7 +57,7 @@ final class Claim {
   private void request(long waitMillis, long deadline) {
     long until = Math.max(Time.now(), Math.min(deadline, Time.now() + waitMillis));
     Scope waiting = scope.withTimeout(scope.timeoutMillis() + until - Time.now());
-    token = waiting.callExempt(call -> ask(call, until));
+    token = waiting.call(call -> ask(call, until));
   }
 
   /** Returns the token, or null if the lock is taken. */
@@ -114,7 +114,7 @@ final class Claim {
   private long send(Request request, long timeoutMillis) {
     return scope
         .withTimeout(timeoutMillis)
-        .callExempt(
+        .call(
             call -> {
               long start = Time.now();
               try (Response response = call.send(request)) {

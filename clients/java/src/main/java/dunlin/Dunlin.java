@@ -3,6 +3,7 @@ package dunlin;
 import java.net.ProxySelector;
 import java.net.URI;
 import java.net.URISyntaxException;
+import java.net.http.HttpClient;
 import java.nio.file.Path;
 import java.time.Duration;
 import java.util.List;
@@ -94,7 +95,10 @@ public final class Dunlin extends Keyspace implements AutoCloseable {
       return this;
     }
 
-    /** Chooses the HTTP proxy. Default: the JVM's, such as from {@code -Dhttp.proxyHost}. */
+    /**
+     * Chooses the HTTP proxy. Default: the JVM's, such as from {@code -Dhttp.proxyHost}, but none
+     * if it could read the token because a URL has no TLS.
+     */
     public Builder proxy(ProxySelector proxy) {
       this.proxy = proxy;
       return this;
@@ -134,7 +138,10 @@ public final class Dunlin extends Keyspace implements AutoCloseable {
       }
       String bearer = token == null ? null : Request.checkToken("the token", token.strip());
       boolean hasFiles = tls == null && (ca != null || certificate != null);
-      var connections = new Connections(hasFiles ? Tls.context(ca, certificate, key) : tls, proxy);
+      boolean isExposed =
+          bearer != null && nodes.stream().anyMatch(it -> it.matches("(?i)http:.*"));
+      ProxySelector route = proxy == null && isExposed ? HttpClient.Builder.NO_PROXY : proxy;
+      var connections = new Connections(hasFiles ? Tls.context(ca, certificate, key) : tls, route);
       var transport =
           new Transport(nodes, bearer, connections, maxCalls, new Hooks(onAttempt, traceparent));
       return new Dunlin(new Scope(transport, keyspace, null, timeoutMillis, null));

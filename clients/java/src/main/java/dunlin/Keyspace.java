@@ -24,7 +24,10 @@ public sealed class Keyspace permits Dunlin {
     this.scope = scope;
   }
 
-  /** Returns a view with this level instead of the keyspace's default. */
+  /**
+   * Returns a view with this level for reads and plain writes. Serial writes stay serial, and wait
+   * only for a majority.
+   */
   public Keyspace withLevel(Level level) {
     return new Keyspace(scope.withLevel(level.name()));
   }
@@ -186,9 +189,9 @@ public sealed class Keyspace permits Dunlin {
   }
 
   /**
-   * Resolves a single write or a transaction that is in doubt, by sending it again under its id.
-   * Returns its version, or nothing if it never takes effect. Call it within two minutes. If the
-   * outcome stays unknown, it throws the error again.
+   * Resolves a write, a transaction or a batch's item that is in doubt, by sending it again under
+   * its id. Returns its version, or nothing if it never takes effect. Call it within two minutes.
+   * If the outcome stays unknown, it throws the error again.
    */
   public Optional<String> settle(DunlinException error) {
     if (!error.inDoubt()) {

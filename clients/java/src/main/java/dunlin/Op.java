@@ -127,6 +127,11 @@ public final class Op {
     return !name.equals("get");
   }
 
+  boolean isSerial() {
+    return Set.of("incr", "append", "expire").contains(name)
+        || options.fields().keySet().stream().anyMatch(it -> it.startsWith("if_"));
+  }
+
   /** Returns whether it has a condition that no header can express. */
   boolean needsJson() {
     return options.has("if_value_base64") || options.has("if_after");

@@ -1,5 +1,8 @@
 package dunlin;
 
+import java.util.Set;
+import java.util.regex.Pattern;
+
 /** The settings of a call. The level, session, collection and pin may be null. */
 record Scope(
     Transport transport,
@@ -8,7 +11,11 @@ record Scope(
     long timeoutMillis,
     Session session,
     Collection collection,
-    Pin pin) {
+    Pin pin,
+    boolean isExempt) {
+  private static final Pattern TAKES_SERIAL = Pattern.compile("(?i)serial|session|bounded.*");
+  private static final Set<String> COVERED = Set.of("one", "1", "local-one", "quorum");
+
   /** The map or set whose items are the keys. */
   record Collection(String kind, Bytes name) {
     Collection {
@@ -25,24 +32,49 @@ record Scope(
   }
 
   Scope(Transport transport, String keyspace, String level, long timeoutMillis, Session session) {
-    this(transport, keyspace, level, timeoutMillis, session, null, null);
+    this(transport, keyspace, level, timeoutMillis, session, null, null, false);
   }
 
   Scope within(Collection inner) {
-    return new Scope(transport, keyspace, level, timeoutMillis, session, inner, pin);
+    return new Scope(transport, keyspace, level, timeoutMillis, session, inner, pin, isExempt);
   }
 
   Scope withLevel(String name) {
-    return new Scope(transport, keyspace, name, timeoutMillis, session, collection, pin);
+    return new Scope(transport, keyspace, name, timeoutMillis, session, collection, pin, isExempt);
+  }
+
+  /** Returns whether the op is a serial write, which a node would refuse at this level. */
+  boolean leavesLevel(Op op) {
+    return refusesSerial() && op.isSerial();
+  }
+
+  private boolean refusesSerial() {
+    return level != null && !TAKES_SERIAL.matcher(level).matches();
+  }
+
+  /** Returns the scope in which the op runs. */
+  Scope of(Op op) {
+    return leavesLevel(op) ? serial() : this;
+  }
+
+  /** Returns the scope of a serial write. It warns once of each level that may ask for more. */
+  Scope serial() {
+    if (refusesSerial() && !COVERED.contains(level) && transport.warnedLevels.add(level)) {
+      String warning = "serial writes ignore the level {0}, and wait for a majority";
+      System.getLogger("dunlin").log(System.Logger.Level.WARNING, warning, level);
+    }
+    return withLevel(Level.SERIAL.name());
   }
 
   Scope withTimeout(long millis) {
-    return new Scope(transport, keyspace, level, Math.max(1, millis), session, collection, pin);
+    return new Scope(
+        transport, keyspace, level, Math.max(1, millis), session, collection, pin, isExempt);
   }
 
-  /** Returns the scope of one lock or watch, which takes no level or session. */
+  /** Returns the scope of one lock or watch, which has no level, session or call limit. */
   Scope bare() {
-    return new Scope(transport, keyspace, null, timeoutMillis, null, collection, pin).pinned();
+    return new Scope(transport, keyspace, null, timeoutMillis, null, collection, pin, true)
+        .pinned();
   }
 
   /** Returns the scope of one call, whose requests all go to the same keyspace. */
@@ -51,7 +83,8 @@ record Scope(
   }
 
   Scope repinned() {
-    return new Scope(transport, keyspace, level, timeoutMillis, session, collection, new Pin(true));
+    return new Scope(
+        transport, keyspace, level, timeoutMillis, session, collection, new Pin(true), isExempt);
   }
 
   String path(String route) {

@@ -26,7 +26,7 @@ record Transaction(List<Result> results, List<Attributes> attributes) {
     body.add("items", items);
     Request request = Request.post(scope.path("kv") + ":transact", body);
     request.write = ops.stream().anyMatch(Op::isWrite);
-    return new Call(scope.withLevel(Level.SERIAL.name()))
+    return new Call(scope.serial())
         .write(
             call -> {
               Request sent = request.write ? call.identify(request) : request;

@@ -46,6 +46,8 @@ final class Transport {
   /** The id that each keyspace name had in the latest response. */
   final Map<String, String> keyspaceIds = new ConcurrentHashMap<>();
 
+  final Set<String> warnedLevels = ConcurrentHashMap.newKeySet();
+
   /** Runs asynchronous calls. */
   final ExecutorService workers;
 

@@ -15,7 +15,7 @@ final class Update {
   private final long deadline;
 
   Update(Scope scope, Option... given) {
-    this.scope = scope.pinned().withLevel(Level.SERIAL.name());
+    this.scope = scope.pinned().serial();
     options = new Json(Option.collect("update", Set.of("ttl", "keep_ttl", "attributes"), given));
     deadline = Time.now() + scope.timeoutMillis();
   }

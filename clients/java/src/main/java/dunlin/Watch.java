@@ -79,7 +79,7 @@ public final class Watch implements AutoCloseable {
   private void connect() {
     // A node decides whether the token fits the keyspace. Large values come from the stream's.
     scope = scope.repinned();
-    call = new Call(scope).exempt();
+    call = new Call(scope);
     response =
         call.run(
             attempt -> {

@@ -11,20 +11,23 @@ final class Writes {
   private Writes() {}
 
   static Result.Written write(Scope scope, Op op) {
-    if (op.name.equals("put") && !op.needsJson()) {
-      String version =
-          op.value.length() > MAX_RETRIED_BYTES
-              ? sendOnce(scope, op, InputStream.nullInputStream())
-              : new Call(scope)
-                  .write(call -> store(call, op, call.identify(put(scope, "PUT", op))), it -> it);
+    if (op.name.equals("put") && op.value.length() > MAX_RETRIED_BYTES) {
+      String version = sendOnce(scope, op, InputStream.nullInputStream());
       return new Result.Written(version, OptionalLong.empty());
+    }
+    return new Call(scope.of(op)).write(attempt(scope, op), Result.Written::version);
+  }
+
+  /** Returns an attempt of the write under its call's id. */
+  static Call.Attempt<Result.Written> attempt(Scope scope, Op op) {
+    if (op.name.equals("put") && !op.needsJson()) {
+      return call ->
+          new Result.Written(
+              store(call, op, call.identify(put(scope, "PUT", op))), OptionalLong.empty());
     }
     Request request = Request.post(scope.path("kv") + ":" + op.name, op.toJson());
     request.write = true;
-    return new Call(scope)
-        .write(
-            call -> op.written(call.json(call.identify(request), Response.SMALL_JSON_BYTES)),
-            Result.Written::version);
+    return call -> op.written(call.json(call.identify(request), Response.SMALL_JSON_BYTES));
   }
 
   static String upload(Scope scope, Bytes key, InputStream source, Option... options) {
@@ -44,15 +47,17 @@ final class Writes {
   private static String sendOnce(Scope scope, Op op, InputStream source) {
     Request request = put(scope, "POST", op);
     request.source = source;
-    return scope.callExempt(
-        call -> {
-          call.hello();
-          try {
-            return store(call, op, request);
-          } catch (Failure failure) {
-            throw failure.toException(call.judge(failure).inDoubt);
-          }
-        });
+    return scope
+        .of(op)
+        .callExempt(
+            call -> {
+              call.hello();
+              try {
+                return store(call, op, request);
+              } catch (Failure failure) {
+                throw failure.toException(call.judge(failure).inDoubt);
+              }
+            });
   }
 
   private static Request put(Scope scope, String method, Op op) {

@@ -99,6 +99,7 @@ record Command(JsonObject json) {
       case "op" ->
           text(name).matches("put|delete|upload|add") ? Option.superseded(SUPERSEDED) : null;
       case "ttl" -> number(name, 0) == 0 ? Option.noTtl() : Option.ttl(time(name, 0));
+      case "ttl_if_new" -> Option.ttlIfNew(time(name, 0));
       case "keep_ttl" -> flag(name) ? Option.keepTtl() : null;
       case "if_absent" -> flag(name) ? Option.ifAbsent() : null;
       case "if_after" -> flag(name) ? Option.ifAfter() : null;
@@ -137,6 +138,7 @@ record Command(JsonObject json) {
 
   Watched watched() {
     Watched watched = has("key") ? Watched.key(bytes("key")) : Watched.prefix(bytes("prefix"));
+    watched = has("resume") ? watched.resume(text("resume")) : watched;
     return flag("initial") ? watched.initial() : watched;
   }
 }

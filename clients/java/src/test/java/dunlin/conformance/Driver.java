@@ -53,6 +53,7 @@ import java.util.concurrent.FutureTask;
 public final class Driver {
   private final Map<String, Session> sessions = new ConcurrentHashMap<>();
   private final Map<String, AutoCloseable> handles = new ConcurrentHashMap<>();
+  private final Map<String, String> watchTokens = new ConcurrentHashMap<>();
   private static volatile DunlinException lastError;
   private Dunlin client;
 
@@ -171,7 +172,8 @@ public final class Driver {
       }
       case "settle" -> db.settle(lastError).orElse(null);
       case "session_token" -> sessions.get(command.text("name")).token();
-      case "next" -> next((Watch) handles.get(command.text("name")));
+      case "next" -> next(command.text("name"));
+      case "watch_token" -> watchTokens.get(command.text("name"));
       case "lock" -> {
         var lock =
             db.tryLock(
@@ -180,6 +182,7 @@ public final class Driver {
         yield lock.map(Lock::token).orElse(null);
       }
       case "held" -> ((Lock) handles.get(command.text("name"))).isHeld();
+      case "clock" -> System.currentTimeMillis();
       case "attempts" -> Command.ATTEMPTS;
       case "superseded" -> Command.SUPERSEDED.getAndSet(false);
       case "parallel" -> {
@@ -275,9 +278,11 @@ public final class Driver {
     }
   }
 
-  private static Object next(Watch watch) {
+  private Object next(String name) {
+    var watch = (Watch) handles.get(name);
     Change change =
         watch.stream().filter(it -> !(it instanceof Change.Progress)).findFirst().orElseThrow();
+    watchTokens.put(name, change.token());
     if (change instanceof Change.Put put) {
       return Map.of(
           "type", "put", "key", base64(put.entry().key()), "value", base64(put.entry().value()));
