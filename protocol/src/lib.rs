@@ -14,92 +14,72 @@
 //! The crate does no I/O and reads no clock. Times and seeds are arguments. The rules are those of
 //! docs/protocol.md.
 
-mod answer;
+mod access;
 pub mod availability;
-mod backlog;
-mod canary;
-mod cell;
-mod chunk_key;
 pub mod codec;
 mod command;
-mod concurrency;
-mod condition;
 mod consistency;
-mod failure;
 pub mod forms;
 pub mod frame;
+mod hooks;
 mod id;
 mod key;
-mod key_prefix;
-mod level;
-mod manifest;
-mod mark;
+mod load;
 pub mod message;
-mod mutation;
-mod node_list;
 mod operation;
-mod outgoing;
-mod outliers;
-mod partition_set;
-#[doc(hidden)]
-pub mod phrase;
 mod random;
-mod receipt;
 mod record;
 pub mod register;
-mod request_options;
-mod rights;
-mod s3_keys;
-mod shared;
 mod status;
 pub mod system;
 mod task;
 mod time;
-mod tokens;
 mod topology;
-mod trace_parent;
-pub mod transaction;
 mod version;
-#[cfg(feature = "x509")]
-pub mod x509;
 
-pub use answer::Answer;
-#[doc(hidden)]
-pub use backlog::Backlog;
-pub use canary::Canary;
-pub use cell::{Cell, CollectionKind};
-pub use chunk_key::ChunkKey;
+pub use access::rights::{Forbidden, Right, Rights};
+pub use access::s3_keys::{AccessKey, S3Key, S3Seed};
+pub use access::tokens::{Token, TokenError, Tokens};
+#[cfg(feature = "x509")]
+pub use access::x509;
 pub use command::{Command, CommandError, hash};
-pub use concurrency::{ConcurrencyLimit, LoadClass, Ticket};
-pub use condition::{Bound, Condition, number_in};
+pub use consistency::level::{Level, ParseLevelError};
 pub use consistency::{Consistency, ParseConsistencyError};
-pub use failure::Failure;
+pub use forms::node_list::{NodeList, abridge};
 pub use forms::{ParseDurationError, parse_duration, parse_ttl};
+pub use frame::outgoing::Outgoing;
+pub use frame::trace_parent::{ParseTraceError, TraceParent};
+pub use hooks::canary::Canary;
+pub use hooks::mark::Mark;
 pub use id::{BootNumber, ClusterId, DataId, Epoch, KeyspaceId, NodeId, PartitionId, UploadId};
+pub use key::cell::{Cell, CollectionKind};
+pub use key::chunk::ChunkKey;
+pub use key::partition_set::PartitionSet;
+pub use key::prefix::{KeyPrefix, KeyPrefixError};
 pub use key::{Key, KeyError, Partitioning, PartitioningError};
-pub use key_prefix::{KeyPrefix, KeyPrefixError};
-pub use level::{Level, ParseLevelError};
-pub use manifest::{CHUNK_LEN, Manifest, ManifestError, WHOLE_LEN};
-pub use mark::Mark;
-pub use mutation::{Edit, Expiry, Mutation};
-pub use node_list::{NodeList, abridge};
+#[doc(hidden)]
+pub use load::backlog::Backlog;
+pub use load::concurrency::{ConcurrencyLimit, LoadClass, Ticket};
+pub use load::outliers::{Outliers, Traffic};
+pub use message::answer::Answer;
+pub use operation::condition::{Bound, Condition, number_in};
+pub use operation::mutation::{Edit, Expiry, Mutation};
+pub use operation::receipt::{Receipt, RegionAnswers, RegionalReceipt};
 pub use operation::{Action, Counts, Operation, Outcome, Terms};
-pub use outgoing::Outgoing;
-pub use outliers::{Outliers, Traffic};
-pub use partition_set::PartitionSet;
 pub use random::SplitMix;
-pub use receipt::{Receipt, RegionAnswers, RegionalReceipt};
+pub use record::manifest::{CHUNK_LEN, Manifest, ManifestError, WHOLE_LEN};
 pub use record::{Ancestor, Attributes, Content, Record, RecordHead};
-pub use request_options::RequestOptions;
-pub use rights::{Forbidden, Right, Rights};
-pub use s3_keys::{AccessKey, S3Key, S3Seed};
+pub use status::failure::Failure;
+#[doc(hidden)]
+pub use status::phrase;
 pub use status::{Retry, Status, UnknownStatus};
 pub use task::Task;
+pub use task::options::RequestOptions;
+pub use task::transaction;
 pub use time::{
     Ballot, ClockSkew, DrawError, HybridClock, Millis, Now, OpId, ParseKeyError, ParseStampError,
     RESERVE_STEP, Stamp, Tick, Times, parse_idempotency_key,
 };
-pub use tokens::{Token, TokenError, Tokens};
 pub use topology::{
     Assignment, AutoRemove, Change, DropWait, Holder, InvalidTopology, Keyspace, KeyspaceEdit,
     KeyspaceNameError, MAX_REPLICAS, Member, MemberChange, Moving, PreferenceList, Quorums,
@@ -109,5 +89,4 @@ pub use topology::{ClusterSetting, ClusterSettings};
 pub use topology::{DefaultLevels, ExtendedSettings, FormerName, KeyspaceSettings};
 pub use topology::{Extended, Extension, NeedsFinish, RegionSettings, Replication, Serial};
 pub use topology::{Failover, Hold, RegionOutage, packing};
-pub use trace_parent::{ParseTraceError, TraceParent};
 pub use version::Version;

@@ -7,10 +7,10 @@ use serde::{Serialize, Serializer};
 use super::coverage::Coverage;
 use super::reports::{Access, Reports};
 use super::shortfalls::{by_assignment, shortfalls};
+use crate::access::rights::Rights;
 use crate::consistency::Consistency;
-use crate::level::Level;
-use crate::node_list::{NodeList, abridge};
-use crate::rights::Rights;
+use crate::consistency::level::Level;
+use crate::forms::node_list::{NodeList, abridge};
 use crate::topology::{Keyspace, PreferenceList, Topology};
 
 /// What a cluster cannot do, and what still works.

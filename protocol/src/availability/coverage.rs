@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use super::reports::{Access, Report, Reports};
 use crate::consistency::Consistency;
-use crate::level::Level;
+use crate::consistency::level::Level;
 use crate::topology::{Keyspace, PreferenceList, ReplicaSet, Replicas, Serial, Topology};
 
 /// The partitions of a keyspace, and the coordinators that may serve them.

@@ -1,6 +1,6 @@
 //! Warnings about keyspaces that want more replicas than there are nodes.
 
-use crate::node_list::abridge;
+use crate::forms::node_list::abridge;
 use crate::topology::{Keyspace, Topology};
 
 /// Returns a sentence for each region, or the whole cluster, that has fewer nodes than some of

@@ -1,9 +1,9 @@
 //! The frames of the requests between nodes.
 
 use super::{DecodeError, compact, decode_body, empty, encode_body, encode_operation};
+use crate::frame::outgoing::Outgoing;
 use crate::frame::{Frame, FrameError, write_frame};
 use crate::message::{Opcode, PeerRequest, RegisterCall, RepairRequest};
-use crate::outgoing::Outgoing;
 
 impl PeerRequest {
     /// The kind of its frame.

@@ -7,8 +7,8 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::CommandError;
-use crate::manifest::WHOLE_LEN;
 use crate::record::Attributes;
+use crate::record::manifest::WHOLE_LEN;
 
 const FORMAT: u8 = 1;
 const TYPE: (&str, &str) = ("redis-type", "hash");

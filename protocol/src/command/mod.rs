@@ -8,11 +8,11 @@ pub mod hash;
 use serde::{Deserialize, Serialize};
 
 use self::hash::HashEdit;
-use crate::condition::{Condition, number_in};
-use crate::manifest::WHOLE_LEN;
-use crate::mutation::Edit;
 use crate::operation::Action;
+use crate::operation::condition::{Condition, number_in};
+use crate::operation::mutation::Edit;
 use crate::record::Content;
+use crate::record::manifest::WHOLE_LEN;
 
 /// Maximum size of an encoded command, which bounds its work on a node's thread.
 const MAX_LEN: usize = 64 << 10;

@@ -6,6 +6,7 @@
 mod duration;
 pub mod field;
 mod lines;
+pub(crate) mod node_list;
 mod number;
 mod printable;
 mod text;

@@ -3,10 +3,10 @@
 use bytes::Bytes;
 
 use crate::consistency::Consistency;
+use crate::consistency::level::Level;
 use crate::id::{Epoch, KeyspaceId, PartitionId};
 use crate::key::Key;
-use crate::level::Level;
-use crate::mutation::{Mutation, after};
+use crate::operation::mutation::{Mutation, after};
 use crate::operation::{Action, Operation};
 use crate::record::{Attributes, Content, Record, RecordHead};
 use crate::time::{Ballot, Millis, OpId, Stamp};

@@ -3,10 +3,11 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+use crate::access::rights::Right;
 use crate::consistency::Consistency;
+use crate::consistency::level::Level;
 use crate::id::{BootNumber, ClusterId, Epoch, KeyspaceId, NodeId, PartitionId};
 use crate::key::Key;
-use crate::level::Level;
 use crate::message::activity::{Activity, DiskSpace};
 use crate::message::auto_remove::AutoRemoveStatus;
 use crate::message::batch::{Batch, BatchReply};
@@ -19,10 +20,9 @@ use crate::message::recovery::RecoveryStatus;
 use crate::message::repair::{RepairStatus, Unit};
 use crate::message::settings::{NodeSettings, SettingChange};
 use crate::message::upgrade::{Upgrade, Versions};
+use crate::operation::receipt::RegionalReceipt;
 use crate::operation::{Action, Operation, Outcome, Terms};
-use crate::receipt::RegionalReceipt;
 use crate::record::Content;
-use crate::rights::Right;
 use crate::time::{Millis, Stamp};
 use crate::topology::{Change, ExtendedSettings, KeyspaceEdit, RegionSettings, Size};
 

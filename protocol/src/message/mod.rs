@@ -10,6 +10,7 @@
 //! version lacks, and continues with the next one.
 
 mod activity;
+pub(crate) mod answer;
 mod auto_remove;
 mod batch;
 mod block;

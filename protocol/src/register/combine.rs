@@ -1,7 +1,7 @@
 //! What the views of several replicas say together: P2 of docs/protocol.md 1.5, and the judgement
 //! of a quorum read (1.6).
 
-use crate::canary::Canary;
+use crate::hooks::canary::Canary;
 use crate::record::RecordHead;
 use crate::time::{Ballot, Stamp};
 use crate::topology::{Quorums, ReplicaSet};

@@ -1,7 +1,7 @@
 //! `Register`: what a replica holds for a key, and the rule by which it changes (docs/protocol.md
 //! 1.3).
 
-use crate::canary::Canary;
+use crate::hooks::canary::Canary;
 use crate::record::{Record, RecordHead};
 use crate::time::{Ballot, Millis, Stamp, Times};
 

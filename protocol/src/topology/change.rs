@@ -2,8 +2,8 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::access::rights::Right;
 use crate::id::{Epoch, KeyspaceId, NodeId, PartitionId};
-use crate::rights::Right;
 use crate::topology::{Member, Setting};
 
 /// A change of the topology (docs/protocol.md 2.4).

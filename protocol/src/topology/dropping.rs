@@ -7,8 +7,8 @@ use std::collections::BTreeSet;
 use std::fmt;
 
 use super::{Assignment, Keyspace, Topology};
+use crate::forms::node_list::NodeList;
 use crate::id::{Epoch, NodeId};
-use crate::node_list::NodeList;
 
 impl Assignment {
     /// Whether it belongs to a keyspace that is being dropped.

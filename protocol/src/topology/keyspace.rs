@@ -4,9 +4,9 @@ use std::ops::{AddAssign, SubAssign};
 
 use serde::{Deserialize, Serialize};
 
+use crate::consistency::level::Level;
 use crate::id::KeyspaceId;
-use crate::key_prefix::KeyPrefix;
-use crate::level::Level;
+use crate::key::prefix::KeyPrefix;
 
 /// A keyspace.
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Serialize, Deserialize)]

@@ -28,7 +28,7 @@ use serde::{Deserialize, Serialize};
 use crate::Canary;
 use crate::id::{ClusterId, DataId, Epoch, KeyspaceId, NodeId, PartitionId};
 use crate::key::Partitioning;
-use crate::key_prefix::KeyPrefix;
+use crate::key::prefix::KeyPrefix;
 
 pub use self::assignment::Assignment;
 pub use self::auto_remove::AutoRemove;

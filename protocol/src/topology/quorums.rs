@@ -1,7 +1,7 @@
 //! `Quorums`: which sets of replicas are quorums.
 
 use super::replica_set::{MAX_REPLICAS, ReplicaSet};
-use crate::level::Level;
+use crate::consistency::level::Level;
 
 /// The quorums of a partition. A quorum is a majority of its replicas, without those that only
 /// follow (docs/protocol.md 2.10). While the replicas change, it is a majority of the old and of

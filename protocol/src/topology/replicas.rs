@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
+use crate::hooks::mark::Mark;
 use crate::id::{Epoch, NodeId};
-use crate::mark::Mark;
 use crate::topology::{Quorums, ReplicaSet};
 
 /// A replica of a partition: a member, and the epoch since which it has held the partition without

@@ -5,8 +5,8 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use super::{Keyspace, RegionSettings, Serial, Setting};
-use crate::cell::Cell;
 use crate::consistency::Consistency;
+use crate::key::cell::Cell;
 
 /// The settings that one atomic change gives a keyspace. All others keep their values.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]

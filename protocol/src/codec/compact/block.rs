@@ -2,8 +2,8 @@
 
 use super::{Compact, Reader, Writer, read};
 use crate::frame::Frame;
+use crate::frame::outgoing::Outgoing;
 use crate::message::{Block, BlockEntry, Opcode};
-use crate::outgoing::Outgoing;
 
 impl Block {
     /// Encodes at most [`MAX_ENTRIES`](Self::MAX_ENTRIES) entries, which are in key order.

@@ -22,9 +22,9 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use crate::codec::{DecodeError, decode_body, encode_body};
+use crate::frame::outgoing::Outgoing;
 use crate::frame::{Frame, MAX_BODY_LEN};
-use crate::outgoing::Outgoing;
-use crate::shared;
+use crate::record::shared;
 use crate::time::Stamp;
 
 const MARKER: u8 = 0xc1;

@@ -1,7 +1,7 @@
 //! `RequestOptions`: the consistency of a request, inside a client or a node.
 
 use crate::consistency::Consistency;
-use crate::level::Level;
+use crate::consistency::level::Level;
 use crate::operation::{Action, Terms};
 use crate::time::{Millis, Stamp};
 

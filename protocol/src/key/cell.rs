@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use crate::key_prefix::KeyPrefix;
+use crate::key::prefix::KeyPrefix;
 
 /// The types that a merging keyspace holds. Each has its own names.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

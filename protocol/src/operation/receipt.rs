@@ -6,7 +6,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use crate::consistency::Consistency;
-use crate::level::Level;
+use crate::consistency::level::Level;
 use crate::time::Stamp;
 
 /// What the cluster did for an operation, up to its answer. Clients get it if they ask for it.

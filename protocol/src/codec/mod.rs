@@ -11,11 +11,11 @@ use serde::de::{DeserializeOwned, IgnoredAny};
 use serde::{Deserialize, Serialize};
 
 use self::compact::Compact;
+use crate::frame::outgoing::Outgoing;
+use crate::frame::trace_parent::TraceParent;
 use crate::frame::{Frame, FrameError, write_frame};
 use crate::message::{ClientReply, ClientRequest, Hello, Opcode, PeerReply, Welcome};
-use crate::outgoing::Outgoing;
-use crate::shared;
-use crate::trace_parent::TraceParent;
+use crate::record::shared;
 use crate::version::Version;
 use crate::{Operation, Terms};
 

@@ -6,13 +6,13 @@ use bytes::Bytes;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use crate::condition::Condition;
 use crate::key::Key;
-use crate::manifest::WHOLE_LEN;
-use crate::mutation::{Edit, Expiry, Mutation};
+use crate::operation::condition::Condition;
+use crate::operation::mutation::{Edit, Expiry, Mutation};
 use crate::operation::{Action, Outcome};
 use crate::random::SplitMix;
 use crate::record::Content;
+use crate::record::manifest::WHOLE_LEN;
 use crate::status::Status;
 use crate::time::{Millis, OpId, Stamp};
 

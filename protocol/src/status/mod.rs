@@ -1,5 +1,8 @@
 //! `Status`: the status codes, which all interfaces share.
 
+pub(crate) mod failure;
+pub mod phrase;
+
 use std::fmt;
 
 use serde::{Deserialize, Serialize};

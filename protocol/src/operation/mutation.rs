@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use crate::manifest::Manifest;
+use crate::record::manifest::Manifest;
 use crate::record::{Attributes, Content};
 use crate::time::{Millis, OpId};
 use crate::version::Version;
@@ -17,7 +17,7 @@ pub enum Mutation {
     /// Store a value.
     Put {
         /// The value.
-        #[serde(with = "crate::shared")]
+        #[serde(with = "crate::record::shared")]
         value: Bytes,
         /// Its attributes.
         attributes: Attributes,

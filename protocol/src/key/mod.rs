@@ -1,12 +1,17 @@
 //! `Key`, and the partition that a key belongs to.
 
+pub(crate) mod cell;
+pub(crate) mod chunk;
+pub(crate) mod partition_set;
+pub(crate) mod prefix;
+
 use std::fmt;
 
 use bytes::Bytes;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-use crate::chunk_key::ChunkKey;
 use crate::id::{KeyspaceId, PartitionId};
+use crate::key::chunk::ChunkKey;
 
 /// A key: 1 to [`Key::MAX_LEN`] bytes of any kind. Cheap to clone.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]

@@ -1,9 +1,12 @@
 //! Frames: the format of messages on a stream. [`FrameHeader`] describes it.
 
+pub(crate) mod outgoing;
+pub(crate) mod trace_parent;
+
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
+use crate::frame::outgoing::Outgoing;
 use crate::message::Opcode;
-use crate::outgoing::Outgoing;
 use crate::version::Version;
 
 /// The header in front of every body. It has 16 bytes, and its numbers are little-endian:

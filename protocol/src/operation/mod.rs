@@ -1,14 +1,18 @@
 //! `Operation`: what a client asks for on one key, and `Outcome`: how it ended.
 
+pub(crate) mod condition;
+pub(crate) mod mutation;
+pub(crate) mod receipt;
+
 use serde::{Deserialize, Serialize};
 
-use crate::condition::Condition;
 use crate::consistency::Consistency;
+use crate::consistency::level::Level;
 use crate::id::{Epoch, KeyspaceId};
 use crate::key::Key;
-use crate::level::Level;
-use crate::mutation::Mutation;
-use crate::receipt::Receipt;
+use crate::operation::condition::Condition;
+use crate::operation::mutation::Mutation;
+use crate::operation::receipt::Receipt;
 use crate::record::Content;
 use crate::status::Status;
 use crate::time::{Millis, OpId, Stamp};
@@ -235,7 +239,7 @@ impl Outcome {
     /// Returns whether a plain write has met a higher stamp, and may have lost to a write that
     /// ended before it began (docs/protocol.md 1.4).
     pub fn is_superseded(&self) -> bool {
-        self.message.starts_with(crate::phrase::SUPERSEDED)
+        self.message.starts_with(crate::status::phrase::SUPERSEDED)
     }
 
     /// Creates an outcome with only a status.

@@ -4,8 +4,8 @@
 use std::time::Duration;
 
 use crate::consistency::Consistency;
+use crate::consistency::level::Level;
 use crate::id::KeyspaceId;
-use crate::level::Level;
 use crate::status::Status;
 use crate::time::Tick;
 

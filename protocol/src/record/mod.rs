@@ -1,9 +1,12 @@
 //! `Record`: what a key holds at one stamp (docs/protocol.md 1.1).
 
+pub(crate) mod manifest;
+pub(crate) mod shared;
+
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use crate::manifest::Manifest;
+use crate::record::manifest::Manifest;
 use crate::time::{Millis, OpId, Stamp};
 
 /// An entry in the lineage of a record: an operation before it.
@@ -65,7 +68,7 @@ pub enum Content {
     /// The key has no value: it was deleted, has expired, or never had one.
     Tombstone,
     /// A value with its attributes.
-    Value(#[serde(with = "crate::shared")] Bytes, Attributes),
+    Value(#[serde(with = "crate::record::shared")] Bytes, Attributes),
     /// A large value, whose chunks are stored beside the record, with its attributes.
     Chunked(Manifest, Attributes),
 }

@@ -8,8 +8,8 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+use crate::access::tokens::{Token, TokenError, Tokens};
 use crate::time::Millis;
-use crate::tokens::{Token, TokenError, Tokens};
 
 /// How the text of every access key begins.
 const START: &str = "DUNL";
@@ -101,7 +101,7 @@ impl Tokens {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::rights::Rights;
+    use crate::access::rights::Rights;
 
     #[test]
     fn keys_never_change_and_expire_with_their_token() {

@@ -3,14 +3,17 @@
 //! [`Action`] is frozen, so transactions, their steps and typed commands travel as appends whose
 //! conditions contradict each other. Everything else matches on a `Task`.
 
+pub(crate) mod options;
+pub mod transaction;
+
 use bytes::Bytes;
 
 use crate::command::Command;
-use crate::condition::Condition;
 use crate::key::Key;
 use crate::operation::Action;
+use crate::operation::condition::Condition;
+use crate::task::transaction::{Step, decided_by};
 use crate::time::OpId;
-use crate::transaction::{self, Step, decided_by};
 
 /// What an operation asks for.
 #[derive(Clone, PartialEq, Eq, Debug)]

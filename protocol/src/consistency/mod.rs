@@ -1,13 +1,15 @@
 //! `Consistency`: a [`Level`], or one of the levels that know of regions.
 
+pub(crate) mod level;
+
 use std::fmt;
 use std::str::FromStr;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+use crate::consistency::level::{Level, ParseLevelError};
 use crate::forms::{parse_duration, unquote};
-use crate::level::{Level, ParseLevelError};
 
 /// What a request promises: a [`Level`], or one of the levels that know of regions
 /// (docs/protocol.md 2.10). The local region is that of the client.

@@ -8,7 +8,7 @@ use std::fmt::Write;
 
 use serde::{Deserialize, Serialize};
 
-use crate::rights::Rights;
+use crate::access::rights::Rights;
 use crate::time::Millis;
 
 /// How the text of every token begins. Programs that look for leaked secrets can find it.
@@ -137,7 +137,7 @@ impl Token {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::rights::Right;
+    use crate::access::rights::Right;
 
     #[test]
     fn a_token_is_known_by_its_whole_text_until_it_expires() {
