@@ -1,6 +1,6 @@
-//! The engine beside other stores, in one run and with the same work:
-//! `cargo bench -p dunlin-benches --bench engine`. `--features peers` adds fjall, redb and LMDB,
-//! and `--features rocksdb` adds RocksDB (Debian: librocksdb-dev).
+//! The engine beside RocksDB, in one run and with the same work:
+//! `cargo bench -p dunlin-benches --bench engine`. `--features rocksdb` adds RocksDB (Debian:
+//! librocksdb-dev).
 //!
 //! Every measurement runs in a process of its own on a new directory, so that no store suffers from
 //! the memory or the caches of another one. The stores take turns, and the table shows medians.
@@ -17,15 +17,7 @@ mod store;
 mod table;
 mod work;
 
-#[cfg(feature = "peers")]
-mod committer;
-#[cfg(feature = "peers")]
-mod fjall;
-#[cfg(feature = "peers")]
-mod lmdb;
 mod ours;
-#[cfg(feature = "peers")]
-mod redb;
 #[cfg(feature = "rocksdb")]
 mod rocksdb;
 
@@ -45,12 +37,12 @@ struct Arguments {
     dir: PathBuf,
 }
 
-const HELP: &str = "cargo bench -p dunlin-benches --bench engine [--features peers,rocksdb] -- [OPTIONS]
+const HELP: &str = "cargo bench -p dunlin-benches --bench engine [--features rocksdb] -- [OPTIONS]
 
   --rows a,b     only these rows (see the first column of the table); also these, which take long:
                  load-20m, scan-5m, get-10x, load-100m, load-100m-slowest, load-100m-p99.9,
                  load-100m-written
-  --stores a,b   only these stores: ours, fjall, redb, lmdb, rocksdb
+  --stores a,b   only these stores: ours, rocksdb
   --runs N       runs of each measurement; the table shows medians (3)
   --scale F      multiplies the numbers of keys (1.0)
   --dir DIR      where the data directories are made; on the disk to be measured (target/bench-engine)";

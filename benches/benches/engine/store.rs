@@ -39,12 +39,6 @@ pub(crate) trait Store: Send + Sync {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Kind {
     Ours,
-    #[cfg(feature = "peers")]
-    Fjall,
-    #[cfg(feature = "peers")]
-    Redb,
-    #[cfg(feature = "peers")]
-    Lmdb,
     #[cfg(feature = "rocksdb")]
     Rocksdb,
 }
@@ -53,12 +47,6 @@ impl Kind {
     pub(crate) fn all() -> Vec<Self> {
         vec![
             Self::Ours,
-            #[cfg(feature = "peers")]
-            Self::Fjall,
-            #[cfg(feature = "peers")]
-            Self::Redb,
-            #[cfg(feature = "peers")]
-            Self::Lmdb,
             #[cfg(feature = "rocksdb")]
             Self::Rocksdb,
         ]
@@ -67,12 +55,6 @@ impl Kind {
     pub(crate) fn name(self) -> &'static str {
         match self {
             Self::Ours => "ours",
-            #[cfg(feature = "peers")]
-            Self::Fjall => "fjall",
-            #[cfg(feature = "peers")]
-            Self::Redb => "redb",
-            #[cfg(feature = "peers")]
-            Self::Lmdb => "lmdb",
             #[cfg(feature = "rocksdb")]
             Self::Rocksdb => "rocksdb",
         }
@@ -85,12 +67,6 @@ impl Kind {
     pub(crate) fn open(self, dir: &Path) -> Box<dyn Store> {
         match self {
             Self::Ours => Box::new(crate::ours::Ours::open(dir)),
-            #[cfg(feature = "peers")]
-            Self::Fjall => Box::new(crate::fjall::Fjall::open(dir)),
-            #[cfg(feature = "peers")]
-            Self::Redb => Box::new(crate::redb::Redb::open(dir)),
-            #[cfg(feature = "peers")]
-            Self::Lmdb => Box::new(crate::lmdb::Lmdb::open(dir)),
             #[cfg(feature = "rocksdb")]
             Self::Rocksdb => Box::new(crate::rocksdb::Rocksdb::open(dir)),
         }
