@@ -54,8 +54,8 @@ HEADLINES = {
     ),
 }
 
-# These rows never count as Dunlin's best. The first two may understate Garage (see README.md), and
-# the others are not plain throughputs.
+# These rows never count as Dunlin's best. The first two may understate Garage, and the others
+# are not plain throughputs.
 DOUBTFUL = ["4 KiB GETs/s", "4 KiB PUTs/s, 8 clients", "Overload", "Frozen node"]
 DOUBTFUL += ["Auto-batched overwrites", "p99 at half of Cassandra's capacity"]
 
@@ -85,10 +85,16 @@ def headlines(ratios: Ratios) -> Ratios:
 
 
 def extremes(peer: str, ratios: dict[str, str]) -> str:
-    """Returns the README's row with Dunlin's worst and best ratio to a peer."""
+    """Returns the summary's row with Dunlin's worst and best ratio to a peer."""
     ranked = sorted(ratios, key=lambda it: number(ratios[it]))
     best = [it for it in ranked if it not in DOUBTFUL][-1]
     return row(peer, *(f"{it}: **{ratios[it]}×**" for it in (ranked[0], best)))
+
+
+def worst(ratios: Ratios) -> str:
+    """Returns the README's sentence on the lowest ratio to any peer."""
+    rows = [(number(it), it, peer, name) for peer, of in ratios.items() for name, it in of.items()]
+    return "The worst ratio is **{1}×**, against {2} ({3}).".format(*min(rows)) if rows else ""
 
 
 def plot(ratios: Ratios) -> str:
@@ -157,6 +163,7 @@ def render(results: dict[str, Result], missing: list[str]) -> dict[str, str]:
         "machine": first.machine,
         "busy": f"**Other work disturbed these parts: {busy}.**" if busy else "",
         "rows": [extremes(peer, of) for peer, of in ratios.items()],
+        "worst": worst(ratios),
         "lead": filled(sections["lead"], ratios["Cassandra"]) if "Cassandra" in ratios else "",
     }
     page, files = [filled(sections["head"], common)], {"docs/peers.svg": plot(headlines(ratios))}

@@ -44,12 +44,14 @@ def measured(ratios: dict[str, str], **figures: object) -> Result:
 
 def test_the_readme_shows_a_peer_that_is_ahead() -> None:
     files = pages.render({"etcd": measured({"Put": ratio(1, 4)})}, ["cassandra"])
-    assert "| etcd | Put: **0.25×** |" in files["README.md"]
+    assert "| etcd | Put: **0.25×** |" in files["docs/BENCHMARKS.md"]
     assert "0.25×" in files["docs/peers.svg"]
-    assert "## Performance\n\nThree nodes" in files["README.md"]
+    assert (
+        "## Performance\n\nThe worst ratio is **0.25×**, against etcd (Put)." in files["README.md"]
+    )
 
 
-def test_the_readme_leads_with_cassandra_and_shows_the_worst_and_best_row() -> None:
+def test_the_readme_leads_with_cassandra_and_shows_the_worst_row() -> None:
     ratios = {"YCSB A": "7.0", "Sustained overwrites": "2.0", "Compare-and-set": "9.0"}
     ratios |= {"Frozen node": "0.50", "YCSB C": "1,000", "Overload": ratio(1, 0)}
     cassandra = measured(ratios, sustained_seconds=30, speculation_millis=20)
@@ -57,7 +59,9 @@ def test_the_readme_leads_with_cassandra_and_shows_the_worst_and_best_row() -> N
     readme = " ".join(files["README.md"].split())
     assert "## Performance Dunlin has **7.0×** the throughput of Cassandra" in readme
     assert "Three JVMs on two cores are Cassandra's worst case" in readme
-    assert "| Cassandra | Frozen node: **0.50×** | YCSB C: **1,000×** | | etcd |" in readme
+    assert "**0.50×**, against Cassandra (Frozen node)" in readme
+    summary = "| Cassandra | Frozen node: **0.50×** | YCSB C: **1,000×** |\n| etcd |"
+    assert summary in files["docs/BENCHMARKS.md"]
     assert "token-range scan" in files["docs/BENCHMARKS.md"]
 
 
