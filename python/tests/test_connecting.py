@@ -83,6 +83,17 @@ def test_a_fork_has_connections_of_its_own(db: Client) -> None:
     assert (os.waitpid(child, 0)[1], is_right) == (0, True)
 
 
+def test_a_cluster_keeps_its_ports_reserved_while_no_node_runs() -> None:
+    with socket.socket(type=socket.SOCK_DGRAM) as rival:
+        with Cluster(1) as cluster:
+            cluster.nodes[0].kill()
+            base = int(cluster.nodes[0].address.rpartition(":")[2])
+            with pytest.raises(OSError):
+                rival.bind(("127.0.0.1", base + 299))
+        # These are the ranges of `dunlin dev --port auto`.
+        assert (base - 7400) % 300 == 0
+
+
 def test_no_node_outlives_tests_that_are_killed(tmp_path: Path) -> None:
     script = """if True:
         from dunlin.testing import Cluster

@@ -1,7 +1,6 @@
 """Follows docs/tutorial.md."""
 
 import os
-import random
 import re
 import shutil
 import subprocess
@@ -13,7 +12,7 @@ from typing import Any
 import pytest
 
 from dunlin.testing import Cluster
-from dunlin.testing.cluster import _PORTS
+from dunlin.testing._ports import reserve_ports
 
 DOCS = Path(__file__).parents[2] / "docs"
 
@@ -25,15 +24,15 @@ def blocks(page: str, language: str) -> list[str]:
 @contextmanager
 def dev_cluster(command: str, terminal: dict[str, Any]) -> Iterator[int]:
     """Runs a `dunlin dev` command on free ports, and yields its first HTTP port."""
-    for port in random.sample(_PORTS, 10):
-        with subprocess.Popen([*command.split(), "--port", str(port)], **terminal) as dev:
-            try:
-                if "ready\n" in dev.stdout:
-                    yield port + 80
-                    return
-            finally:
-                dev.terminate()
-    pytest.fail(f"`{command}` does not start")
+    with (
+        reserve_ports(3) as port,
+        subprocess.Popen([*command.split(), "--port", str(port)], **terminal) as dev,
+    ):
+        try:
+            assert "ready\n" in dev.stdout, f"`{command}` does not start"
+            yield port + 80
+        finally:
+            dev.terminate()
 
 
 @pytest.mark.skipif(not shutil.which("curl"), reason="the tutorial: there is no curl")

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import json
 import os
-import random
 import re
 import shutil
 import signal
@@ -23,12 +22,11 @@ from .. import _settings
 from ..aio import AsyncClient
 from ..blocking import Client
 from ..errors import DunlinError, error_of
+from ._ports import reserve_ports
 from .faults import Faults
 
 # Seconds for anything that should take a moment. A loaded machine is slow.
 _PATIENCE = 90
-# Below the ports of outgoing connections, so that those of a killed node stay free.
-_PORTS = range(20_000, 32_000)
 # Kills its process group when its input ends, which it does however the tests end.
 _GUARD = 'trap "" HUP; read _; kill -s KILL 0'
 
@@ -229,6 +227,7 @@ class Cluster:
                 if not name.startswith("DUNLIN_") or name == "DUNLIN_LOG"
             } | {"DUNLIN_CONTEXT": str(self.context)}
             """The environment variables that point clients at this cluster."""
+            port = 0 if running else undo.enter_context(reserve_ports(nodes))
             guard = ["/bin/sh", "-c", _GUARD]
             self._guard = subprocess.Popen(guard, stdin=subprocess.PIPE, process_group=0)
             undo.callback(self._end)
@@ -237,7 +236,7 @@ class Cluster:
             for option, names in (("--regions", regions), ("--zones", zones)):
                 if names:
                     options += [option, names if isinstance(names, str) else ",".join(names)]
-            ready = running or self._found(options, bool(chaos))
+            ready = running or self._found(port, options, bool(chaos))
             kind, scheme = _SupervisedNode if chaos else Node, "https" if tls else "http"
             self.nodes = [kind(self, fields, scheme) for fields in ready["nodes"]]
             if self._faults:
@@ -383,25 +382,15 @@ class Cluster:
             process_group=self._guard.pid,
         )
 
-    def _found(self, options: list[str], chaos: bool) -> dict[str, Any]:
+    def _found(self, port: int, options: list[str], chaos: bool) -> dict[str, Any]:
         """Runs `dunlin dev`. Without chaos it then ends: only a parent can wait for a node."""
         log = self.folder / "dev.log"
-        for tries_left in reversed(range(10)):
-            port = str(random.SystemRandom().choice(_PORTS))
-            words = ["dev", "--json", "--data", str(self.folder), "--port", port, *options]
-            with log.open("wb") as told:
-                self._supervisor = self._start(words + ["--chaos"] * chaos, subprocess.PIPE, told)
-            assert self._supervisor.stdout is not None
-            line = self._supervisor.stdout.readline().decode()
-            try:
-                ready = _answer(line, log.read_text(errors="replace"))
-                # A front end is off if its port is taken.
-                if (ready.get("s3", True) and ready.get("redis", True)) or not tries_left:
-                    break
-            except DunlinError as error:
-                if error.code != "ADDRESS_IN_USE" or not tries_left:
-                    raise
-            self._stop_supervisor()
+        words = ["dev", "--json", "--data", str(self.folder), "--port", str(port), *options]
+        with log.open("wb") as told:
+            self._supervisor = self._start(words + ["--chaos"] * chaos, subprocess.PIPE, told)
+        assert self._supervisor.stdout is not None
+        line = self._supervisor.stdout.readline().decode()
+        ready = _answer(line, log.read_text(errors="replace"))
         if chaos:
             self._faults = Faults(ready["chaos"])
         else:
