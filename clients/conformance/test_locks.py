@@ -1,5 +1,6 @@
 """Locks. test_failover.py also freezes the node of a holder."""
 
+import time
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
@@ -7,7 +8,7 @@ from dunlin.testing import Faults
 
 from driver import Driver
 from keyspace import Keyspace
-from proxy import Proxy
+from proxy import Proxy, Request, problem
 from waiting import wait_until
 
 
@@ -83,3 +84,19 @@ def test_a_waiter_takes_over_from_a_crashed_holder(db: Driver, other: Driver) ->
     assert lock(db) is None
     successor = lock(db, wait=15_000)
     assert len(successor) == 26 and successor > token
+
+
+def test_a_renewal_is_not_stuck_with_a_refused_id(db: Driver, proxy: Proxy) -> None:
+    def refuse(request: Request) -> bytes | None:
+        if not request.is_write:
+            return None
+        first = proxy.writes[0]
+        its_id = first.headers.get("idempotency-key", "none")
+        is_refused = request is first or request.headers.get("idempotency-key") == its_id
+        return problem(503, "UNAVAILABLE", in_doubt=False, retry="same") if is_refused else None
+
+    assert lock(db, lease=2000)
+    proxy.requests.clear()
+    proxy.intercept = refuse
+    time.sleep(2.1)
+    assert db("held", name="job") is True

@@ -332,8 +332,10 @@ class Lease:
                 due = io.now() + min(backoff.next(), terms.lease / 20)
 
     async def _prolong(self, scope: Scope, sent: float) -> bool:
+        item = self._terms.write(self._holder, self._version, self.token)
+        trial = replace(scope.trial(item, None), is_renewal=True)
         try:
-            written = await scope.write(self._terms.write(self._holder, self._version, self.token))
+            written = await scope.write(item, None, trial)
         except ConditionFailed:
             claim = await self._terms.read(scope)
             if claim is not None and self._is_own(claim):

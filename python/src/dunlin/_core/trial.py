@@ -38,6 +38,8 @@ class Trial:
     """Whether the client generates an idempotency key."""
     takes_write_id: bool = False
     write_id: WriteId | None = None
+    is_renewal: bool = False
+    """Whether this renews a lock. Its condition holds at most once, whatever its id."""
     doubt: OutcomeUnknown | None = None
     """The latest error after which the write may take effect."""
     error: DunlinError | None = None
@@ -86,6 +88,9 @@ class Trial:
         if error.code in _DECIDED or error.failed_items:
             self.doubt = None
         if owns_id and self.doubt is None and error.code in (*WRONG_TIME, "NOT_APPLIED"):
+            return Next.BEGIN_ANEW
+        if self.is_renewal and error.code == "UNAVAILABLE":
+            # The refusal of one id may outlast the lease, as under `--fail-calls`.
             return Next.BEGIN_ANEW
         may_succeed = isinstance(error, Unavailable) or error.code == "REPLACED"
         return Next.REPEAT if may_succeed else Next.FAIL
