@@ -67,7 +67,7 @@ class Driver:
         language: Language,
         clock_offset: int = CLOCK_OFFSETS["db"],
         timeout_seconds: float = 60,
-        **environment: str,
+        environment: dict[str, str] | None = None,
     ) -> None:
         if not os.access(program := language.command[0], os.X_OK):
             pytest.fail(f"{program} is missing: run clients/{language.name}/check", pytrace=False)
@@ -79,7 +79,7 @@ class Driver:
             language.command,
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,
-            env=inherited | _wrong_clock(clock_offset) | environment,
+            env=inherited | _wrong_clock(clock_offset) | (environment or {}),
         )
 
     @property

@@ -82,7 +82,8 @@ def test_a_watch_reads_a_large_value_while_all_calls_wait(
         elif "/large" in request.target:
             fetched.set()
 
-    fetched, overtaken = Event(), []
+    fetched = Event()
+    overtaken: list[bool] = []
     db.connect(max_calls=1, timeout=30_000)
     db("watch", name="w", key="large")
     proxy.intercept = hold
@@ -101,7 +102,7 @@ def test_a_token_is_not_sent_to_the_proxy_of_the_environment(
         "NO_PROXY": "",
     }
     environment["JAVA_TOOL_OPTIONS"] = " ".join(f"-Dhttp.{it}" for it in properties.split())
-    with closing(Driver(language, **environment)) as db:
+    with closing(Driver(language, environment=environment)) as db:
         db.connect(urls=cluster.urls, token="secret")
         db.ask("get", key="k")
     assert proxy.requests == []

@@ -1,4 +1,5 @@
 import assert from "node:assert/strict";
+import http from "node:http";
 import { createRequire } from "node:module";
 import { Readable } from "node:stream";
 import { buffer } from "node:stream/consumers";
@@ -32,6 +33,25 @@ test("a cluster", { timeout: 120_000 }, async (t) => {
     await db.incr("visits", 2n ** 62n);
     await cluster.faults.heal();
     assert.equal(await db.incr("visits"), 2n ** 62n + 1n);
+  });
+
+  await t.test("stores no partial stream if the runtime resends it, as Deno does", async (t) => {
+    const { request } = http;
+    t.mock.method(http, "request", (url: URL, options: http.RequestOptions) => {
+      const outgoing = request(url, options);
+      if (options.method !== "POST") return outgoing;
+      return outgoing.once("socket", (it) => queueMicrotask(() => outgoing.emit("socket", it)));
+    });
+    await assert.rejects(db.upload("resent", Readable.from([large])), { code: "CONNECT" });
+    assert.equal(await db.get("resent"), null);
+  });
+
+  await t.test("warns once of a level that a serial write ignores", async () => {
+    const warnings: string[] = [];
+    process.on("warning", (it) => warnings.push(it.message));
+    for (const level of ["one", "all", "all"] as const) await db.incr("warned", 1, { level });
+    await setImmediate();
+    assert.deepEqual(warnings, ["serial writes ignore the level all, and wait for a majority"]);
   });
 
   await t.test("rejects a misspelled condition", async () => {

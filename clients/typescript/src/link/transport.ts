@@ -95,7 +95,13 @@ export class Transport {
         "close",
         onAbort(signal, (error) => outgoing.destroy(error)),
       );
-      outgoing.on("socket", (socket) => {
+      outgoing.once("socket", (socket) => {
+        outgoing.on("socket", () => {
+          // Deno resends a request whose socket has failed, without the body that it has sent.
+          isDone = true;
+          fail(new Error("the connection has failed"));
+          outgoing.destroy();
+        });
         if (outgoing.reusedSocket) start();
         else socket.once(isTls ? "secureConnect" : "connect", start);
       });

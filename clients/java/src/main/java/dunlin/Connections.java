@@ -2,6 +2,9 @@ package dunlin;
 
 import java.net.ProxySelector;
 import java.net.http.HttpClient;
+import java.util.Collections;
+import java.util.Set;
+import java.util.WeakHashMap;
 import javax.net.ssl.SSLContext;
 
 /** The JDK's client. It cannot discard its idle connections, so it is replaced instead. */
@@ -10,6 +13,7 @@ final class Connections {
   private static final long DISCARD_INTERVAL_MILLIS = 10_000;
 
   private final HttpClient.Builder builder = HttpClient.newBuilder();
+  private final Set<HttpClient> discarded = Collections.newSetFromMap(new WeakHashMap<>());
   private volatile HttpClient http;
   private long nextDiscard = Time.now();
 
@@ -34,6 +38,7 @@ final class Connections {
   synchronized void discard(HttpClient client) {
     if (http == client && Time.now() >= nextDiscard) {
       nextDiscard = Time.now() + DISCARD_INTERVAL_MILLIS;
+      discarded.add(client);
       http = builder.build();
     }
   }
@@ -41,6 +46,11 @@ final class Connections {
   synchronized void close() {
     Object client = http;
     http = null;
+    close(client);
+    discarded.forEach(Connections::close);
+  }
+
+  private static void close(Object client) {
     // Before Java 21, only garbage collection closes a client. Closing waits for its requests.
     if (client instanceof AutoCloseable closeable) {
       Threads.start(

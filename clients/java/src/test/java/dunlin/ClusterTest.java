@@ -10,18 +10,23 @@ import java.io.ByteArrayInputStream;
 import java.io.IOException;
 import java.io.InputStream;
 import java.io.SequenceInputStream;
+import java.net.http.HttpClient;
 import java.time.Duration;
+import java.util.ArrayList;
 import java.util.List;
 import java.util.Map;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.FutureTask;
 import java.util.concurrent.Semaphore;
 import java.util.concurrent.TimeUnit;
+import java.util.logging.Logger;
 import java.util.stream.Stream;
 import org.junit.jupiter.api.AfterAll;
 import org.junit.jupiter.api.BeforeAll;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.Timeout;
+import org.junit.jupiter.api.condition.EnabledForJreRange;
+import org.junit.jupiter.api.condition.JRE;
 import org.junit.jupiter.api.function.Executable;
 
 @Timeout(120)
@@ -168,6 +173,28 @@ class ClusterTest {
     db.put("tagged", "1", Option.attributes(attributes));
     db.update("tagged", old -> Bytes.of("2"));
     assertEquals(attributes, db.scan(Scan.prefix("tagged")).findFirst().orElseThrow().attributes());
+  }
+
+  @Test
+  void warnsOnceOfIgnoredLevel() {
+    List<Object> warned = new ArrayList<>();
+    Logger logger = Logger.getLogger("dunlin");
+    logger.setFilter(
+        it -> !it.getMessage().startsWith("serial") || !warned.add(it.getParameters()[0]));
+    Stream.of(Level.ONE, Level.ALL, Level.ALL).forEach(it -> db.withLevel(it).increment("n", 1));
+    logger.setFilter(null);
+    assertEquals(List.of("all"), warned);
+  }
+
+  @Test
+  @EnabledForJreRange(min = JRE.JAVA_21)
+  void closingEndsDiscardedClients() throws Exception {
+    var connections = new Connections(null, null);
+    Object discarded = connections.current();
+    connections.discard(connections.current());
+    connections.close();
+    var await = HttpClient.class.getMethod("awaitTermination", Duration.class);
+    assertEquals(true, await.invoke(discarded, Duration.ofSeconds(10)));
   }
 
   @Test
