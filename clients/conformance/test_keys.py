@@ -37,6 +37,7 @@ def test_put_get_and_delete(db: Driver) -> None:
 
 
 def test_odd_keys_are_stored_exactly(db: Driver, cluster: Cluster, keyspace: Keyspace) -> None:
+    # nginx refuses a NUL byte in a path.
     db.connect(urls=cluster.urls)
     for key in ODD_KEYS:
         db("put", key=key, value=key)

@@ -79,11 +79,12 @@ def test_an_isolated_holder_gives_up_before_its_successor_starts(
 
 
 def test_a_waiter_takes_over_from_a_crashed_holder(db: Driver, other: Driver) -> None:
-    token = lock(other, lease=1500)
+    token = lock(other, lease=3500)
     other.close()
     assert lock(db) is None
-    successor = lock(db, wait=15_000)
-    assert len(successor) == 26 and successor > token
+    # The waiter's own lease is shorter, and the key outlasts its wait.
+    successor = lock(db, lease=1000, wait=15_000)
+    assert successor and len(successor) == 26 and successor > token
 
 
 def test_a_renewal_is_not_stuck_with_a_refused_id(db: Driver, proxy: Proxy) -> None:

@@ -24,7 +24,11 @@ def items(db: Driver, **fields: Any) -> list[bytes]:
     return [it["key"] for it in db("items", **fields)]
 
 
-def test_any_bytes_name_a_collection_or_an_item(db: Driver, keyspace: Keyspace) -> None:
+def test_any_bytes_name_a_collection_or_an_item(
+    db: Driver, cluster: Cluster, keyspace: Keyspace
+) -> None:
+    # nginx refuses a NUL byte in a path.
+    db.connect(urls=cluster.urls)
     for it in ODD:
         db("put", map=it, key=it, value=it)
         db("add", set="a", key=it)

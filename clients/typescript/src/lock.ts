@@ -128,8 +128,8 @@ export async function acquire(
 ): Promise<Lock | null> {
   const lease = millis("lease", options.lease ?? 15_000, 100);
   const end = performance.now() + millis("wait", options.wait ?? 0, 0, Infinity);
-  // A takeover needs a wait above the lease. A longer one only delays leaving a frozen node.
-  const maxWait = Math.min(lease * 1.25 + 1000, MAX_ATTEMPT_MILLIS);
+  // A takeover needs a wait above the holder's lease. That is unknown, so the waits grow.
+  let maxWait = Math.min(lease * 1.25 + 1000, MAX_ATTEMPT_MILLIS);
   const nextWait = () => Math.ceil(Math.max(Math.min(end - performance.now(), maxWait), 0));
   const newCall = () => {
     const call = new Call(scope, options);
@@ -159,6 +159,7 @@ export async function acquire(
       // Any request without a definite refusal may have been granted.
       if (requests > (isTaken ? 1 : 0)) withdraw(scope, { name, holder });
       if (!isTaken) throw error;
+      maxWait = Math.min(maxWait * 2, MAX_ATTEMPT_MILLIS);
     }
   } while (performance.now() < end);
   return null;

@@ -38,9 +38,11 @@ final class Claim {
     try {
       // The first request does not wait, so that it leaves a frozen node quickly.
       request(0, deadline);
+      // A takeover needs a wait above the holder's lease. That is unknown, so the waits grow.
+      long wait = leaseMillis + 500;
       while (token == null && Time.now() < deadline) {
-        // Only a wait longer than the lease takes over from a crashed holder.
-        request(Math.min(2 * leaseMillis + 1000, MAX_WAIT_MILLIS), deadline);
+        wait = Math.min(2 * wait, MAX_WAIT_MILLIS);
+        request(wait, deadline);
       }
       held =
           token != null
