@@ -110,7 +110,8 @@ func (c *Client) serial() *Client {
 	isCovered := slices.Contains([]Level{One, "1", LocalOne, Quorum}, c.level)
 	if c.level.refusesSerial() && !isCovered {
 		if _, isKnown := c.warnedLevels.LoadOrStore(c.level, true); !isKnown {
-			slog.Warn("dunlin: serial writes ignore the level, and wait for a majority", "ignored", c.level)
+			slog.Warn("dunlin: serial writes ignore the level, and wait for a majority",
+				"ignored", c.level)
 		}
 	}
 	return c.At(Serial)
