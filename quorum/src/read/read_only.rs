@@ -2,7 +2,7 @@
 //! (docs/protocol.md 1.6).
 
 use dunlin_protocol::register::{RecordView, RegisterReply, View, Want, combine};
-use dunlin_protocol::{Answer, Ballot, Failure, ReplicaSet, Stamp, Status};
+use dunlin_protocol::{Answer, Ballot, Failure, Level, ReplicaSet, Stamp, Status};
 
 use crate::settled::content_in;
 use crate::target::{Scope, Target};
@@ -162,6 +162,7 @@ fn without_unchosen_fast(
 
 /// Finds the newest plain record that a quorum holds or has overwritten.
 fn judge_plain(mut rest: Vec<(usize, View)>, target: &Target) -> Option<Verdict> {
+    let shown: ReplicaSet = rest.iter().map(|(replica, _)| *replica).collect();
     let mut reached = ReplicaSet::EMPTY;
     while has_all_acknowledged(&rest, target) {
         let top = combine(&rest, &target.quorums);
@@ -173,9 +174,20 @@ fn judge_plain(mut rest: Vec<(usize, View)>, target: &Target) -> Option<Verdict>
                 is_exact: target.quorums.is_quorum(top.holders),
             });
         }
+        if needs_more_than_a_quorum(target) && !target.is_met(shown.without(reached)) {
+            // The newer record may be a write below a quorum that this level must see.
+            return None;
+        }
         rest.retain(|(replica, _)| !top.holders.contains(*replica));
     }
     None
+}
+
+fn needs_more_than_a_quorum(target: &Target) -> bool {
+    match target.level {
+        Level::Count(count) => usize::from(count.get()) > target.replicas / 2 + 1,
+        level => level == Level::All,
+    }
 }
 
 /// Whether these replicas together have every write that the level must see, or a newer one.

@@ -28,9 +28,22 @@ fn found(run: Run) -> Option<Stamp> {
 fn the_answer_is_the_newest_record_that_a_quorum_has_reached() {
     for replicas in 1..=9 {
         let held = Vec::from_iter((1..=replicas).rev());
-        for level in ["quorum", "all"] {
-            assert_eq!(found(read(&held, level)), Some(stamp(held[held.len() / 2])));
-        }
+        let expected = Some(stamp(held[held.len() / 2]));
+        assert_eq!(found(read(&held, "quorum")), expected);
+    }
+}
+
+#[test]
+fn a_read_above_a_quorum_never_misses_a_write_that_its_level_overlaps() {
+    for (held, level, expected) in [
+        (&[2, 1, 1][..], "all", None),
+        (&[2, 2, 1], "all", Some(2)),
+        (&[2, 1, 1, 1, 1], "4", Some(1)),
+        (&[2, 2, 1, 1, 1], "4", None),
+        (&[2, 2, 1, 1, 1], "3", Some(1)),
+    ] {
+        let expected = expected.map(stamp);
+        assert_eq!(found(read(held, level)), expected, "{held:?} at {level}");
     }
 }
 
@@ -55,7 +68,7 @@ fn a_record_that_had_lost_before_its_write_began_is_no_answer() {
 fn an_ignored_promise_is_reported_with_a_value_that_expires() {
     let mut cluster = Cluster::new(3);
     for replica in 0..3 {
-        let mut record = record(stamp(1 + replica as u64));
+        let mut record = record(stamp(1 + u64::from(replica > 0)));
         record.expires_at = Millis(10);
         cluster.handle(replica, &RegisterRequest::Write { record });
     }

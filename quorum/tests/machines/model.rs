@@ -90,6 +90,8 @@ struct Model<'a> {
     /// The plain record below each record that was proposed.
     bases: BTreeMap<Stamp, Stamp>,
     facts: Vec<Fact>,
+    /// When each plain write below a quorum was acknowledged.
+    written_low: Vec<(u64, Stamp)>,
     /// Plain records that no replica may store, since their writes were called untried.
     untried: Vec<Stamp>,
     counts: &'a mut Counts,
@@ -119,6 +121,7 @@ impl<'a> Model<'a> {
             loss: [2, 8, 25, 45][(seed / 108 % 4) as usize],
             bases: BTreeMap::new(),
             facts: Vec::new(),
+            written_low: Vec::new(),
             untried: Vec::new(),
             counts,
         }
@@ -277,6 +280,7 @@ impl<'a> Model<'a> {
                     });
                 } else {
                     self.counts.written_low += 1;
+                    self.written_low.push((self.now, version));
                 }
             }
             WriteEnding::GoSerial { tried } => {
@@ -303,6 +307,11 @@ impl<'a> Model<'a> {
         match ending {
             ReadEnding::Found { record, ballot } => {
                 self.check_record(&record, ballot);
+                if level == Level::All && self.is_plain() {
+                    let is_missed = |(at, stamp): &&_| *at < started && *stamp > record.head.stamp;
+                    let missed = self.written_low.iter().find(is_missed);
+                    assert_eq!(missed, None, "seed {}: a read at `all`", self.seed);
+                }
                 if level.is_quorum(self.replicas()) {
                     self.counts.found += 1;
                     self.learn(started, record.head.stamp, ballot);
