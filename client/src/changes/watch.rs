@@ -284,7 +284,7 @@ impl Watch {
 
     /// Returns the place after the last event, for [`WatchRequest::resume`]. Resume with the token
     /// of the last event that you have acted on: an older one may leave a key at a state that it
-    /// has stepped back to, or miss the deletion of a key that a listing has shown since.
+    /// has stepped back to.
     ///
     /// A reader that resumes after every change still reaches the last state of every key.
     pub fn token(&self) -> ChangeToken {

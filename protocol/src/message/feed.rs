@@ -20,6 +20,8 @@ pub enum Since {
     Now,
     /// All that the node held at this cut, in the partitions that it had in this epoch.
     Cut(Epoch, Cut),
+    /// Any keys, from a listing beyond its token. It wants all, also deleted ones. From version 5.
+    Unknown,
 }
 
 /// Asks a node what has changed in its own replicas.

@@ -125,17 +125,19 @@ fn each_visit_brings_a_new_key() {
 
 #[test]
 fn a_listing_survives_a_reader_that_failed_to_save_its_token() {
-    cluster(3).run(async |net| {
-        let mut pair = Pair::new(&net).await?;
-        pair.visit(2).await?;
-        let saved = pair.token.clone();
-        pair.visit(KEYS / 2).await?;
-        for shown in pair.seen.clone().into_keys() {
-            pair.delete(shown).await?;
-        }
-        pair.token = saved;
-        pair.catch_up(2 * KEYS).await
-    });
+    for (nodes, taken) in [(3, 2), (3, 1), (6, 2)] {
+        cluster(nodes).run(async |net| {
+            let mut pair = Pair::new(&net).await?;
+            pair.visit(taken).await?;
+            let saved = pair.token.clone();
+            pair.visit(KEYS - 4).await?;
+            for shown in pair.seen.clone().into_keys() {
+                pair.delete(shown).await?;
+            }
+            pair.token = saved;
+            pair.catch_up(2 * KEYS).await
+        });
+    }
 }
 
 #[test]

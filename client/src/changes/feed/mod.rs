@@ -11,8 +11,8 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use dunlin_protocol::message::{AskFeed, EntryView, FeedPage, FeedReply, ScanCursor};
-use dunlin_protocol::{Epoch, Millis, NodeId, PartitionSet, Status};
+use dunlin_protocol::message::{AskFeed, EntryView, FeedPage, FeedReply, ScanCursor, Since};
+use dunlin_protocol::{Epoch, Millis, NodeId, PartitionSet, Status, Version};
 use tokio::time::{Instant, Sleep, sleep_until};
 
 use self::continuity::Check;
@@ -88,6 +88,8 @@ pub(super) struct Feed {
     /// The node whose answer was taken last.
     turn: NodeId,
     has_had_page: bool,
+    /// Whether the reader may have taken keys that its token does not know of.
+    is_resumed: bool,
     /// Number of rounds that a watch has finished since it began or was reset.
     rounds: u64,
     timer: Pin<Box<Sleep>>,
@@ -116,6 +118,7 @@ impl Feed {
             page: None,
             turn: NodeId(0),
             has_had_page: false,
+            is_resumed: false,
             rounds: 0,
             timer: Box::pin(sleep_until(Instant::now())),
             last_error: None,
@@ -128,7 +131,7 @@ impl Feed {
     pub(super) fn begin(&mut self, origin: Origin) {
         self.groups = vec![Group::new(self.partitions.clone(), origin, Instant::now())];
         self.flights.clear();
-        self.rounds = 0;
+        (self.rounds, self.is_resumed) = (0, false);
         self.forget_sources();
         self.tidy();
     }
@@ -401,14 +404,17 @@ impl Feed {
             (is_beginning || group.origin == Origin::Now)
                 && (group.failures.is_empty() || has_untried)
         });
+        let lists_deleted = self.is_resumed && self.core.names().version() >= Version::BOOKKEEPING;
         for at in chosen {
             let group = &mut groups[at];
             waits &= group.pass.is_none() && group.followed() == Some(node);
             waits &= group.turn > Turn::Owed;
             group.asked_of = Some(node);
-            asked
-                .sets
-                .push((group.partitions.encode(), group.since(node)));
+            let since = match group.since(node) {
+                Since::Start if lists_deleted => Since::Unknown,
+                since => since,
+            };
+            asked.sets.push((group.partitions.encode(), since));
         }
         asked.wait_millis = if waits { WAIT.as_millis() as u32 } else { 0 };
         if let Mode::Pass(Some(since)) = self.mode {

@@ -68,6 +68,7 @@ impl Feed {
 
     /// Continues the round of a token whose marks were [taken](Self::resume).
     pub(in crate::changes) fn resume_round(&mut self, round: &Round) {
+        self.is_resumed = true;
         let Some(mark) = &round.mark else { return };
         let first = round.after.iter().map(|key| self.holders.partition_of(key));
         let first = first.collect();

@@ -1,6 +1,6 @@
 //! The bytes of the messages that wire version 5 adds.
 
-use dunlin_protocol::message::RegisterCall;
+use dunlin_protocol::message::{AskFeed, RegisterCall, Since};
 use dunlin_protocol::message::{
     AskSurvey, Batch, BatchAction, BatchReply, BatchResult, ClientReply, ClientRequest, Gather,
     GatherTask, PeerReply, PeerReplyBody, PeerRequest, RepairRequest, ReplyBody, Unit,
@@ -121,6 +121,14 @@ fn messages_are_what_they_were() {
     check(
         (GOLDEN, "BatchWithIds"),
         &[ClientRequest::Batch(batch)],
+        ClientRequest::write,
+        ClientRequest::read,
+    );
+    let mut asked = AskFeed::default();
+    asked.sets.push(("p".into(), Since::Unknown));
+    check(
+        (GOLDEN, "ResumedListing"),
+        &[ClientRequest::Feed(asked)],
         ClientRequest::write,
         ClientRequest::read,
     );

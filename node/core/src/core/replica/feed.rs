@@ -31,6 +31,8 @@ pub(crate) struct FeedWork {
     pub(crate) resume: Option<ScanCursor>,
     pub(crate) keys_only: bool,
     pub(crate) marks_claims: bool,
+    /// Whether partitions without a cut also show their tombstones.
+    pub(crate) lists_deleted: bool,
     pub(crate) limit_bytes: usize,
     /// The cluster's time.
     pub(crate) now: Millis,
@@ -130,7 +132,8 @@ impl Reading<'_> {
                 return false;
             }
             visited.key.clone_into(&mut last);
-            let skips_deleted = since.is_none() || Canary::FeedSkipsTombstones.is_planted();
+            let skips_deleted =
+                since.is_none() && !work.lists_deleted || Canary::FeedSkipsTombstones.is_planted();
             match visited.entry.register.record {
                 _ if Key::is_bookkeeping(visited.key) => *skipped += 1,
                 Some(held) if !(held.head.tombstone && skips_deleted) || is_marked(&held.head) => {

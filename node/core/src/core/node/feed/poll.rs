@@ -133,6 +133,7 @@ impl Poll {
             resume: self.asked.resume.clone(),
             keys_only: self.asked.keys_only,
             marks_claims: self.asked.marks_claims,
+            lists_deleted: self.sets.iter().any(|(_, since)| *since == Since::Unknown),
             limit_bytes: self.asked.limit_bytes as usize,
             now,
         }
