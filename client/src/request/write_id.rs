@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use dunlin_protocol::{
-    Action, Canary, Consistency, Millis, Mutation, OpId, Stamp, Status, Times, Version,
+    Action, Canary, Consistency, Level, Millis, Mutation, OpId, Stamp, Status, Times, Version,
 };
 use tokio::time::Instant;
 
@@ -190,10 +190,14 @@ impl WriteId {
         // Any other change of the default applies at once.
         let has_crossed = is_weak(level, factor) != is_weak(now.0, now.1);
         let level = if has_crossed { level } else { now.0 };
-        // Only as a default does a local level also work in a region without replicas.
-        if level != now.0 || matches!(level, Consistency::Level(_)) {
-            draft.consistency.get_or_insert(level);
-        }
+        let named = match level {
+            // Naming `serial` would tell proposers that no copy was plain.
+            Consistency::Level(Level::Serial) => has_crossed.then_some(Level::Quorum.into()),
+            Consistency::Level(_) => Some(level),
+            // Only as a default does a local level also work in a region without replicas.
+            _ => Some(level).filter(|it| *it != now.0),
+        };
+        draft.consistency = draft.consistency.or(named);
         match draft.consistency {
             Some(Consistency::Level(it))
                 if it.is_quorum(factor.into()) != it.is_quorum(now.1.into()) =>

@@ -155,3 +155,22 @@ fn what_cannot_merge_is_refused_with_the_reason() {
         Ok(())
     });
 }
+
+#[test]
+fn a_copy_of_a_put_under_another_default_ttl_never_shortens_its_life() {
+    Cluster::new(3).steady().seeds(0..1).run(async |net| {
+        let admin = net.client().await?;
+        let client = shop(&admin, KeyspaceSettings::default()).await?;
+        let (cart, id) = (client.map("cart"), client.draw_op_id());
+        let mut longest = 0;
+        for ttl in [60_000, 9_000, 86_400_000, 86_399_000, 3_000, 0, 2_000] {
+            admin.alter_keyspace("shop", &[Setting::Ttl(ttl)]).await?;
+            cart.put("pen", "1").op_id(id).await?;
+            longest = longest.max(if ttl == 0 { u64::MAX } else { ttl });
+            let expiry = cart.get("pen").await?.ok_or("it has expired")?.expires_at;
+            let kept = expiry.0.checked_sub(id.wall().0).unwrap_or(u64::MAX);
+            assert_eq!(kept, longest);
+        }
+        Ok(())
+    });
+}

@@ -192,3 +192,31 @@ fn a_batch_leaves_serial_keys_with_write_ids_untried_beside_a_silent_replica() {
         Ok(())
     });
 }
+
+#[test]
+fn a_late_copy_undoes_nothing_after_any_change_of_the_default_level() {
+    Cluster::new(3).steady().seeds(0..1).run(async |net| {
+        let client = net.client().await?;
+        let levels = [Level::One, Level::Quorum, Level::All, Level::Serial];
+        let set = async |level| {
+            let setting = [Setting::WriteLevel(level)];
+            client.alter_keyspace("default", &setting).await
+        };
+        for (before, after) in levels.iter().flat_map(|a| levels.map(|b| (*a, b))) {
+            let key = format!("{before} {after}");
+            set(before).await?;
+            let time = client.confirm_time().await?.0 * 1_000;
+            let text = format!("{time}.{:016x}.{}", 1, WriteId::basis(&client));
+            let id = WriteId::parse(&text, Duration::ZERO)?;
+            id.attach(client.put(key.clone(), "first")).await?;
+            net.sleep(Duration::from_millis(100)).await;
+            client.put(key.clone(), "later").await?;
+            set(after).await?;
+            // It may end in doubt.
+            let _ = id.attach(client.put(key.clone(), "first")).await;
+            let found = client.get(key.clone()).consistency(Level::Serial).text();
+            assert_eq!(found.await?.as_deref(), Some("later"), "{key}");
+        }
+        Ok(())
+    });
+}

@@ -389,6 +389,10 @@ fn make_plain(operation: &mut Operation) {
         let hash = blake3::hash(&rmp_serde::to_vec(&fields).expect("memory takes it"));
         u64::from_le_bytes(*hash.as_bytes().first_chunk().expect("it has 32 bytes"))
     }
+    /// Keeps the order of TTLs in 31 bits: the position of the highest bit, and the next 25.
+    fn rank(millis: u64) -> u64 {
+        u64::from(millis.ilog2()) << 25 | millis << millis.leading_zeros() << 1 >> 39
+    }
     let (mut bare, mut offset) = (operation.action.clone(), 0);
     if let Action::Write { mutation, .. } = &mut bare
         && let Mutation::Put { ttl_millis, .. } | Mutation::PutChunked { ttl_millis, .. } =
@@ -396,11 +400,11 @@ fn make_plain(operation: &mut Operation) {
         && ttl_millis > 0
     {
         // A retry may have another default TTL. That moves its stamp so little that the tombstone
-        // of one copy covers all (M2).
+        // of one copy covers all (M2). The longer TTL wins, so no copy cuts a value's life short.
         mutation.expire_new(0);
-        offset = hash(ttl_millis) >> 33;
+        offset = (1 << 31) - rank(ttl_millis);
     }
-    let origin = hash((operation.op_id, bare)).wrapping_add(offset);
+    let origin = hash((operation.op_id, bare)).wrapping_sub(offset);
     operation.op_id = Stamp::from_hlc(operation.op_id.hlc(), origin);
     operation.is_foreign = false;
 }
