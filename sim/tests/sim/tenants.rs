@@ -127,3 +127,26 @@ fn the_records_of_multipart_uploads_use_no_key_or_request_quota() {
         Ok(())
     });
 }
+
+#[test]
+fn readers_that_exhaust_a_request_quota_cost_no_holder_its_lock() {
+    cluster().run(async |net| {
+        let busy = tenant(&net, &net.client().await?, "a", &[Setting::MaxRequests(6)]).await?;
+        let lock = busy.lock("job").await?;
+        let mut readers = JoinSet::<()>::new();
+        for key in 0..64 {
+            let (reader, net) = (net.client().await?.in_keyspace("a"), net.clone());
+            readers.spawn_local(async move {
+                loop {
+                    let _ = reader.get(key).await;
+                    net.sleep(SECOND / 10).await;
+                }
+            });
+        }
+        for _ in 0..30 {
+            net.sleep(SECOND).await;
+            assert!(lock.renewal_error().is_none() && !lock.is_lost());
+        }
+        Ok(())
+    });
+}

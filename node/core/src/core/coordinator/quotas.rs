@@ -156,7 +156,8 @@ impl Coordinator {
             {
                 true
             }
-            _ => key.starts_with(Key::INTERNAL),
+            // Other requests must not cost a holder its lock.
+            _ => key.starts_with(Key::INTERNAL) || key.starts_with(Key::LOCK),
         };
         self.take_from(
             if is_bookkeeping {
