@@ -77,6 +77,11 @@ impl Command {
         let is_hash = attributes.is_some_and(hash::is_hash);
         let is_typed = attributes.is_some_and(hash::is_collection);
         let mut attributes = attributes.cloned().unwrap_or_default();
+        if let Some(bytes) = current.and_then(Content::bytes)
+            && !matches!(self, Self::Bytes(Edit::Keep))
+        {
+            attributes.drop_checksum_of(bytes);
+        }
         let stored = |error| current.map(|it| it.bytes().ok_or(error)).transpose();
         let (value, result) = match self {
             Self::Bytes(Edit::Keep) => {

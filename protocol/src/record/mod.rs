@@ -43,6 +43,17 @@ impl Attributes {
         });
     }
 
+    /// The attribute in which `dunlin cp` stores the value's BLAKE3, in hexadecimal.
+    #[doc(hidden)]
+    pub const CHECKSUM: &str = "blake3";
+
+    /// Removes the checksum of a value that is about to be edited. Other uses of its name stay.
+    #[doc(hidden)]
+    pub fn drop_checksum_of(&mut self, value: &[u8]) {
+        (self.0)
+            .retain(|(name, it)| name != Self::CHECKSUM || *it != *blake3::hash(value).to_hex());
+    }
+
     /// Whether the value is a lock. Its key does not tell: applications may use `lock:`, too.
     pub fn is_lock(&self) -> bool {
         self.0.iter().any(|(name, _)| name == Self::LOCK_HOLDER)

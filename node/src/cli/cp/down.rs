@@ -137,7 +137,7 @@ async fn copy(remote: Remote, key: Key, file: PathBuf, is_quiet: bool, was_liste
         return Done::Skipped(format!("{key}, which is a lock"));
     }
     if !is_whole(&remote.client, &found) {
-        let why = "the value does not match the checksum that was stored with it";
+        let why = "the value does not match the checksum that was stored with it. If an application has updated it since, `dunlin get --out` saves it";
         return failed(Status::Corruption, why.to_owned());
     }
     let _permit = acquire_permit(found.len).await;

@@ -24,7 +24,7 @@ const IN_FLIGHT: usize = 64;
 /// Maximum number of files above 256 KiB among them. Each may take several MiB of memory.
 const LARGE_IN_FLIGHT: usize = 4;
 /// Name of the attribute with a value's BLAKE3 hash, in hexadecimal.
-const HASH: &str = "blake3";
+const HASH: &str = dunlin_protocol::Attributes::CHECKSUM;
 
 /// The cluster's side of a copy.
 #[derive(Clone)]

@@ -96,6 +96,12 @@ async fn a_changed_value_is_not_taken_for_a_damaged_one() {
         home.dunlin("cp n dunlin://default/n").expect(0);
         home.dunlin(change).expect(0);
         check(value);
+        // The copy has a client's version, like one from a backup.
+        sh(
+            &home,
+            "$D export | $D import - && $D cp dunlin://default/n -",
+        )
+        .expect(0);
     }
     let context = Context::load(home.path("d/context.toml")).expect("usable");
     let client = Client::connect(context.into()).await.expect("connected");
