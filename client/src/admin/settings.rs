@@ -24,6 +24,13 @@ impl Client {
         change: &SettingChange,
         timeout: Duration,
     ) -> Result<(), Error> {
+        let revoked = || {
+            self.core
+                .names()
+                .settings()
+                .list(ClusterSetting::TlsRevoked)
+        };
+        let known = revoked();
         let value = change.canonical_value();
         let value = value.map_err(|why| Error::refused(Status::InvalidArgument, why))?;
         self.require(Version::SETTINGS, "a cluster setting").await?;
@@ -31,12 +38,17 @@ impl Client {
             self.require(Version::UPKEEP, "revoking a certificate")
                 .await?;
         }
-        let request = |epoch| ClientRequest::ChangeSetting(change.clone(), epoch);
-        self.request_change(request, timeout).await?;
-        self.await_change(Ok(()), |_| {
-            self.core.names().settings().get(change.setting) == value.as_deref()
-        })
-        .await
+        let is_made = || self.core.names().settings().get(change.setting) == value.as_deref();
+        let request = |epoch| {
+            // The new list was made from the old one, and would undo somebody else's change.
+            if change.setting == ClusterSetting::TlsRevoked && revoked() != known && !is_made() {
+                let why = "the revocations have changed meanwhile: try again";
+                return Err(Error::refused(Status::PreconditionFailed, why));
+            }
+            Ok(ClientRequest::ChangeSetting(change.clone(), epoch))
+        };
+        self.try_request_change(request, timeout).await?;
+        self.await_change(Ok(()), |_| is_made()).await
     }
 
     /// Asks a node what it has read from its own files.

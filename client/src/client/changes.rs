@@ -62,12 +62,22 @@ impl Client {
         mut request: impl FnMut(Epoch) -> ClientRequest,
         timeout: Duration,
     ) -> Result<(), Error> {
+        self.try_request_change(|epoch| Ok(request(epoch)), timeout)
+            .await
+    }
+
+    /// Like [`request_change`](Self::request_change), for a change that a later epoch may outdate.
+    pub(crate) async fn try_request_change(
+        &self,
+        mut request: impl FnMut(Epoch) -> Result<ClientRequest, Error>,
+        timeout: Duration,
+    ) -> Result<(), Error> {
         let deadline = end_of(timeout);
         loop {
             let topology = self.core.topology();
             let nodes = topology.members.iter().map(|m| m.id).collect();
             self.check_unrenamed(&topology)?;
-            let request = request(topology.epoch);
+            let request = request(topology.epoch)?;
             let left = deadline.saturating_duration_since(Instant::now());
             match self.administer(request, nodes, left).await {
                 Err(error) if error.status() == Status::StaleEpoch && left > 4 * BACKOFF => {

@@ -41,6 +41,11 @@ impl Revoke {
     fn entry(&self) -> Result<String, Failure> {
         let (text, file) = (unquote(&self.client), Path::new(&self.client));
         if !text.contains(['.', '/']) {
+            if file.is_file() {
+                say(&format!(
+                    "warning: `{text}` is taken as a name. For the file, write ./{text}"
+                ));
+            }
             let text = match text.strip_prefix("serial:") {
                 Some(digits) => format!("serial:{}", digits.replace(':', "")),
                 None => text.trim_start_matches("certificate:").to_owned(),

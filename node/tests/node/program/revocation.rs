@@ -1,6 +1,9 @@
 //! Single client certificates are locked out, and lost contexts come back.
 
 use std::fs;
+use std::time::Duration;
+
+use dunlin_client::{ClusterSetting, SettingChange, Status};
 
 use super::Home;
 use super::watches::Running;
@@ -47,5 +50,23 @@ fn a_revoked_certificate_stays_out_and_a_lost_context_is_made_again() {
     home.dunlin("--context d/n1/context.toml context create admin")
         .expect(0);
     put("admin").expect(0);
+    dev.stop();
+}
+
+#[test]
+fn a_list_of_revocations_that_was_made_from_an_outdated_one_is_refused() {
+    let home = Home::new();
+    let dev = home.dev(1);
+    home.dunlin("certificate revoke a").expect(0);
+    home.with_client(async |client| {
+        client.refresh_topology().await.expect("known");
+        // The client hears nothing while this blocks its thread.
+        home.dunlin("certificate revoke b").expect(0);
+        let mut undo = SettingChange::new(ClusterSetting::TlsRevoked, None);
+        undo.is_forced = true;
+        let undone = client.change_setting(&undo, Duration::from_secs(20)).await;
+        assert!(undone.is_err_and(|it| it.status() == Status::PreconditionFailed));
+    });
+    assert!(home.dunlin("cluster show").text().contains("a,b"));
     dev.stop();
 }
