@@ -151,12 +151,12 @@ impl Reapplication {
         }
     }
 
-    /// Applies some writes, except large ones. Those to serial keys may wait for
-    /// [`finish`](Self::finish). Afterwards, [`fate`](Self::fate) says what has become of each.
+    /// Applies some writes, except large ones that have not expired. Those to serial keys may wait
+    /// for [`finish`](Self::finish). Afterwards, [`fate`](Self::fate) says what has become of each.
     pub async fn apply(&mut self, writes: &[Redo]) -> Result<(), Error> {
         let due = writes
             .iter()
-            .filter(|it| !it.is_large && self.fate(it) == Fate::Apply);
+            .filter(|it| !(it.is_large && self.live(it).is_some()) && self.fate(it) == Fate::Apply);
         let (together, single): (Vec<_>, Vec<_>) = due.partition(|it| it.is_serial && !self.splits);
         let sent = single
             .iter()

@@ -100,6 +100,9 @@ fn sentences(keyspace: &KeyspaceLoss) -> String {
     if keyspace.id == KeyspaceId::SYSTEM && matches!(keyspace.loss, Loss::Home | Loss::Majority) {
         all.push("Revoked tokens may be valid again: check `dunlin token list`".to_owned());
     }
+    if keyspace.id == KeyspaceId::SYSTEM && keyspace.empty + keyspace.partial > 0 {
+        all.push("Tokens, backup schedules and the issuer may be gone: check `dunlin backup schedule`, and run `dunlin certificate delegate` if renewals fail".to_owned());
+    }
     if !keyspace.new_options.is_empty() {
         all.push(format!("It gets `{}`", keyspace.new_options.join("`, `")));
     }

@@ -38,6 +38,7 @@ fn lost_writes_spare_later_ones_and_split_no_transaction() {
             run(&format!("put {key} 100 --keyspace {name} --level all"));
         }
     }
+    run("put clip old --keyspace whole --level all");
     dev.kill(1);
     let film = bytes(300 << 10, 1);
     fs::write(home.path("film"), &film).expect("it is written");
@@ -48,6 +49,7 @@ fn lost_writes_spare_later_ones_and_split_no_transaction() {
     }
     redeem("ada");
     run("put film --file film --keyspace whole");
+    run("put clip --file film --keyspace whole --ttl 1h");
     dev.kill(0);
     let us = home.restart(1);
     let fail_over = "region failover eu --to us --accept-loss --region-is-stopped --yes";
@@ -71,10 +73,21 @@ fn lost_writes_spare_later_ones_and_split_no_transaction() {
     assert_eq!(plan["keyspaces"][0]["too_late"], 1);
     fs::write(&summary, text).expect("it is written");
 
+    // The only value with a TTL expires before it is applied.
+    let puts = format!("{}/whole/puts.jsonl", folder.as_str().expect("a path"));
+    let text = fs::read_to_string(&puts).expect("it is there");
+    let (before, after) = text.split_once("\"expires_at_millis\":").expect("a TTL");
+    let expired = format!(
+        "{before}\"expires_at_millis\":1000000000000{}",
+        &after[13..]
+    );
+    fs::write(&puts, expired).expect("it is written");
+
     assert!(home.dunlin(&apply).expect(2).err.contains("held back"));
     for _ in 0..2 {
         home.dunlin(&format!("{apply} --yes")).expect(4);
         get("once", "ada").expect(3);
+        get("renamed", "clip").expect(3);
         assert_eq!(balances("renamed"), ["90", "110", "100"]);
         assert_eq!(get("renamed", "film").out, film);
         for (name, note) in [("early", "old"), ("late", "new")] {
