@@ -1,6 +1,7 @@
 """Watches. test_failover.py also freezes the node of a watch."""
 
 import json
+import time
 
 import httpx
 import pytest
@@ -114,16 +115,46 @@ def test_a_watch_waits_until_a_quorum_has_a_large_value(
     assert len(db("next", name="w", cancel_after=10_000)["value"]) == 300_000
 
 
+@pytest.mark.parametrize(
+    "reply",
+    [
+        MISSING,
+        response(200, f'ETag: "{"0" * 26}"', body="old"),
+        problem(507, "DISK_FULL", in_doubt=False),
+        problem(409, "MISSING_CHUNKS", in_doubt=False, retry="same"),
+        problem(503, "OVERLOADED", in_doubt=False, retry="same"),
+    ],
+    ids=["missing", "older", "disk_full", "missing_chunks", "overloaded"],
+)
+def test_a_watch_backs_off_until_a_large_value_is_readable(
+    db: Driver, other: Driver, proxy: Proxy, reply: bytes
+) -> None:
+    reads: list[float] = []
+
+    def withhold(request: Request) -> bytes | None:
+        if "/kv/" not in request.target:
+            return None
+        reads.append(time.monotonic())
+        return reply if reads[-1] < reads[0] + 3 else None
+
+    db("watch", name="w", key="k")
+    proxy.intercept = withhold
+    other("put", key="k", value=bytes(300_000))
+    assert len(db("next", name="w", cancel_after=15_000)["value"]) == 300_000
+    assert len(reads) < 45
+
+
+@pytest.mark.parametrize("is_down", [False, True], ids=["healthy", "replica_down"])
 @pytest.mark.parametrize("ttl", [None, 1000], ids=["deleted", "expired"])
 def test_a_vanished_large_value_does_not_stall_a_watch(
-    db: Driver, other: Driver, keyspace: Keyspace, proxy: Proxy, ttl: int | None
+    db: Driver, other: Driver, keyspace: Keyspace, proxy: Proxy, ttl: int | None, is_down: bool
 ) -> None:
     def vanish(request: Request) -> bytes | None:
         if "/kv/" in request.target:
             if ttl is None:
                 keyspace.delete("large")
             wait_until(lambda: b"large" not in keyspace.contents())
-        return UNAVAILABLE if "consistency=all" in request.target else None
+        return UNAVAILABLE if is_down and "consistency=all" in request.target else None
 
     db("watch", name="w", key="large")
     proxy.intercept = vanish

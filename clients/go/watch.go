@@ -1,7 +1,6 @@
 package dunlin
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"iter"
@@ -55,6 +54,9 @@ type Watch struct {
 	err        error // set before deliveries is closed
 
 	wantsSynced, isListing bool
+
+	stalled Version // the version whose value was not readable
+	stalls  int     // how often in a row
 }
 
 // A delivery advances the token, and may carry a change.
@@ -164,7 +166,7 @@ func (w *Watch) follow(stream *eventStream) error {
 			if f.isTransient() && w.ctx.Err() == nil {
 				w.client.avoid(stream.node)
 			}
-			if stream = nil; time.Since(started) > maxSilence {
+			if stream = nil; time.Since(started) > maxSilence || f == errBehind {
 				round = 0
 			}
 		} else {
@@ -214,24 +216,27 @@ func (w *Watch) deliver(stream *eventStream) *failure {
 	}
 }
 
-// fetch reads a value that was too large for its event, whose replica may be ahead of the others.
-// It returns no change if the value has expired, or its delete follows. Only All can show that, so
-// a quorum without the value is a transient failure: resuming repeats the event unless it is gone.
-func (w *Watch) fetch(announced Entry) (_ Change, f *failure) {
+// errBehind makes a watch resume, which repeats the event unless its value is gone.
+var errBehind = &failure{kind: lost, err: ErrReadTimeout}
+
+// fetch reads a value that was too large for its event. A read may lag behind the event, on nodes
+// of 0.1.2 even at All.
+func (w *Watch) fetch(announced Entry) (Change, *failure) {
 	for _, level := range []Level{"", All, Quorum} {
 		k := w.client.At(level).begin(w.ctx)
 		k.isExempt = true
 		entry, _, err := k.get(announced.Key)
-		if err == nil && (level == All || entry.Version >= announced.Version) {
+		if err == nil && entry.Version >= announced.Version {
 			return Change{ChangePut, entry}, nil
 		}
-		if level == All && errors.Is(err, ErrNotFound) {
-			return Change{}, nil
-		}
-		f = &failure{kind: lost, err: ErrReadTimeout}
-		if err != nil && !errors.Is(err, ErrNotFound) {
-			f = cmp.Or(k.retries.best, f)
+		if f := k.retries.best; level == Quorum && err != nil && f != nil && !f.isTransient() &&
+			!errors.Is(err, ErrNotFound) && f.err.Code != "DISK_FULL" {
+			return Change{}, f
 		}
 	}
-	return Change{}, f
+	if w.stalls++; w.stalled != announced.Version {
+		w.stalled, w.stalls = announced.Version, 0
+	}
+	sleep(w.ctx, backoff(w.stalls))
+	return Change{}, errBehind
 }

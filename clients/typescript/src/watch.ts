@@ -1,5 +1,5 @@
 import { bytes, entryOf, keyBytes, type JsonEntry } from "./encoding.js";
-import { cancelled, invalid } from "./errors.js";
+import { asDunlinError, cancelled, invalid } from "./errors.js";
 import { Call } from "./link/call.js";
 import { events, type ServerEvent } from "./link/events.js";
 import type { Scope } from "./link/link.js";
@@ -46,6 +46,8 @@ export class Watch implements AsyncIterable<Change> {
   #changes!: AsyncGenerator<Change, void>;
   #token?: string;
   #isListing = false;
+  /** The version whose value was not readable, and how often in a row. */
+  #stalled = { version: "", rounds: 0 };
 
   private constructor(scope: Scope, options: WatchOptions) {
     this.#scope = scope;
@@ -163,20 +165,25 @@ export class Watch implements AsyncIterable<Change> {
     const sent = entryOf(json);
     if (name === "delete") return { type: name, key: sent.key, version: sent.version };
     const entry = json.value_omitted && !this.#options.keysOnly ? await this.#fetch(sent) : sent;
-    // A missing value has expired, or its `delete` follows.
-    return entry && { type: name, ...entry };
+    return { type: name, ...entry };
   }
 
-  /** Reads a large value. The replica that sent its event may be ahead of a read's replicas. */
-  async #fetch({ key, version }: Entry): Promise<Entry | null> {
-    const entry = await get(this.#call(), key);
-    if (entry && entry.version >= version) return entry;
-    return get(this.#call("all", 2000), key).catch(async () => {
-      const found = await get(this.#call("quorum"), key);
-      if (found && found.version >= version) return found;
-      // Resuming repeats the event, unless the value is gone.
-      const detail = "a quorum lacks the value of an event";
-      throw Failure.problem({ status: 503, code: "UNAVAILABLE", detail, retry: "same" });
-    });
+  /** Reads a large value. A read may lag behind its event, on nodes of 0.1.2 even at `all`. */
+  async #fetch({ key, version }: Entry): Promise<Entry> {
+    for (const level of [undefined, "all", "quorum"] as const) {
+      try {
+        const entry = await get(this.#call(level, level === "all" ? 2000 : undefined), key);
+        if (entry && entry.version >= version) return entry;
+      } catch (error) {
+        const mayPass = isTransient(error) || asDunlinError(error).code === "DISK_FULL";
+        if (level !== "all" && !mayPass) throw error;
+      }
+    }
+    const rounds = version === this.#stalled.version ? this.#stalled.rounds + 1 : 0;
+    this.#stalled = { version, rounds };
+    await sleep(backoff(rounds), this.#closed.signal);
+    // Resuming repeats the event, unless the value is gone.
+    const detail = "the value of an event is not readable yet";
+    throw Failure.problem({ status: 503, code: "UNAVAILABLE", detail, retry: "same" });
   }
 }

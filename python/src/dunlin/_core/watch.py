@@ -7,14 +7,13 @@ import math
 import threading
 from collections import deque
 from collections.abc import Callable
-from contextlib import suppress
 from dataclasses import replace
 from typing import Any, Literal
 
-from ..errors import DunlinError, InvalidRequest, Unavailable, error_in, error_of, invalid
+from ..errors import DunlinError, InvalidRequest, error_in, error_of, invalid
 from ..results import Entry, Event
 from . import attributes, forms
-from .forms import Key
+from .forms import Key, Level
 from .io import Broken, Stream, Task
 from .link import CHECK_PERIOD, Answer, Backoff, Request
 from .process import PerProcess
@@ -32,7 +31,7 @@ _STALE = 12.0
 
 
 class _Behind(Exception):
-    """A quorum lacks the value of an event, and the other replicas cannot be read."""
+    """The value of an event is not readable yet, or is gone."""
 
 
 class Feed:
@@ -76,6 +75,8 @@ class Feed:
         self._owner: object = None
         self._guard = PerProcess(threading.Lock)
         self._backoff = Backoff()
+        # The version whose value was not readable, and the backoff for it.
+        self._stalled = "", Backoff()
 
     async def begin(self) -> None:
         """Returns once every later write is seen. Fails if the cluster does not begin in time."""
@@ -216,33 +217,35 @@ class Feed:
 
     async def _fetch_value(self) -> None:
         """Replaces the first event, whose value is too large for one, by the key's state."""
-        _, token, fields = self._events[0]
+        fields = self._events[0][2]
         try:
             entry = await self._at_least(forms.key_in(fields), fields["version"])
         except _Behind:
             # Resuming repeats the event, unless the value is gone.
+            if self._stalled[0] != fields["version"]:
+                self._stalled = fields["version"], Backoff()
             self._events.clear()
+            self._backoff = self._stalled[1]
             return await self._disconnect()
-        if entry is None:
-            # It has expired, or the event of its deletion follows.
-            self._events[0] = ("gone", token, {})
-            return
         at = entry.expires_at and round(entry.expires_at.timestamp() * 1000)
         fields |= {"value_omitted": False, "fetched": entry.value, "version": entry.version}
         fields |= {"attributes": entry.attributes, "expires_at_millis": at}
 
-    async def _at_least(self, key: str, version: str) -> Entry | None:
-        """An event comes only once, and from a replica that may be ahead of a read's replicas."""
-        scope = self._scope
-        entry = await scope.entry(key, None)
-        if entry is not None and entry.version >= version:
-            return entry
-        with suppress(Unavailable):
-            return await replace(scope, timeout=min(scope.timeout, _ASK_ALL)).entry(key, "all")
-        entry = await scope.entry(key, "quorum")
-        if entry is None or entry.version < version:
-            raise _Behind
-        return entry
+    async def _at_least(self, key: str, version: str) -> Entry:
+        """A read may lag behind an event. On nodes up to 0.1.2, it may do so even at `all`."""
+        levels: tuple[Level | None, ...] = None, "all", "quorum"
+        for level in levels:
+            timeout = min(self._scope.timeout, _ASK_ALL if level == "all" else math.inf)
+            try:
+                entry = await replace(self._scope, timeout=timeout).entry(key, level)
+            except DunlinError as error:
+                if level == "all" or error.is_transient or error.code == "DISK_FULL":
+                    continue
+                raise
+            # If a proxy removes the `ETag`, waiting would never reveal the version.
+            if entry and (entry.version >= version or (level == "all" and not entry.version)):
+                return entry
+        raise _Behind
 
     async def _receive(self, stream: Stream) -> None:
         try:

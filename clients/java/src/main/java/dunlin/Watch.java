@@ -3,6 +3,7 @@ package dunlin;
 import static java.util.concurrent.TimeUnit.MILLISECONDS;
 
 import java.time.Duration;
+import java.util.List;
 import java.util.Optional;
 import java.util.concurrent.BlockingQueue;
 import java.util.concurrent.LinkedBlockingQueue;
@@ -29,6 +30,11 @@ public final class Watch implements AutoCloseable {
   private Watched position;
   private Call call;
   private Response response;
+
+  /** The version whose value was not readable, and how often in a row. */
+  private String stalled;
+
+  private int stalls;
 
   Watch(Scope scope, Watched watched) {
     this.scope = scope.bare();
@@ -139,7 +145,7 @@ public final class Watch implements AutoCloseable {
     Json data = event.data();
     Change change =
         switch (event.name()) {
-          case "put" -> entry(data).map(it -> new Change.Put(it, event.id())).orElse(null);
+          case "put" -> new Change.Put(entry(data), event.id());
           case "delete" ->
               new Change.Delete(data.bytes("key"), data.text("version", ""), event.id());
           case "reset" -> new Change.Reset(event.id());
@@ -159,32 +165,28 @@ public final class Watch implements AutoCloseable {
     }
   }
 
-  /** Returns a put's entry, or nothing if its value was omitted and is gone by now. */
-  private Optional<Entry> entry(Json data) throws Failure {
+  /** Returns a put's entry. A read may lag behind its event, on nodes of 0.1.2 even at ALL. */
+  private Entry entry(Json data) throws Failure {
     Entry listed = Entry.parse(data.bytes("key"), data);
     if (!data.flag("value_omitted")) {
-      return Optional.of(listed);
+      return listed;
     }
-    try {
-      // An event comes from one replica, which may be ahead of a read's replicas.
-      return atLeast(scope, listed).or(() -> newest(listed));
-    } catch (DunlinException e) {
-      // Resuming repeats the event unless the value is gone, or fails if access is gone.
-      throw new Failure(e.code(), e.getMessage(), Failure.Next.SAME_ID, e);
+    Scope all = scope.withLevel(Level.ALL.name()).withTimeout(ASK_ALL_MILLIS);
+    DunlinException cause = null;
+    for (Scope at : List.of(scope, all, scope.withLevel(Level.QUORUM.name()))) {
+      try {
+        Entry found = Reads.get(at, listed.key()).orElse(null);
+        if (found != null && found.version().compareTo(listed.version()) >= 0) {
+          return found;
+        }
+      } catch (DunlinException e) {
+        cause = e;
+      }
     }
-  }
-
-  private static Optional<Entry> atLeast(Scope scope, Entry listed) {
-    return Reads.get(scope, listed.key())
-        .filter(it -> it.version().compareTo(listed.version()) >= 0);
-  }
-
-  private Optional<Entry> newest(Entry listed) {
-    try {
-      return Reads.get(scope.withLevel(Level.ALL.name()).withTimeout(ASK_ALL_MILLIS), listed.key());
-    } catch (DunlinException e) {
-      Scope quorum = scope.withLevel(Level.QUORUM.name());
-      return Optional.of(atLeast(quorum, listed).orElseThrow(() -> e));
-    }
+    stalls = listed.version().equals(stalled) ? stalls + 1 : 0;
+    stalled = listed.version();
+    Time.sleep(Time.backoff(2 * stalls));
+    // Resuming repeats the event unless the value is gone, or fails if access is gone.
+    throw new Failure("UNAVAILABLE", "the value is not readable yet", Failure.Next.SAME_ID, cause);
   }
 }
