@@ -1,5 +1,6 @@
 """A call stays with one keyspace while its name is given to another one."""
 
+import re
 from collections.abc import Callable, Iterator
 from typing import Any
 
@@ -9,7 +10,7 @@ from dunlin.testing import Cluster, Faults
 
 from driver import Driver, command
 from keyspace import Keyspace
-from proxy import Proxy, Request
+from proxy import Proxy, Request, response
 from waiting import wait_until
 
 Swap = Callable[[Keyspace, Keyspace], None]
@@ -149,6 +150,119 @@ def test_a_new_call_follows_the_name(
     answer = db.ask(op, **({"items": [command("put", **put)]} if op == "batch" else put))
     assert not codes(answer), answer
     assert (keyspace.contents(), restored.contents()) == ({b"k": b"old"}, {b"k": b"new"})
+
+
+def swap_at_write(db: Driver, proxy: Proxy, swap: Callable[[], None], resends: bool) -> None:
+    """Swaps the name before the next write, which the proxy may have delivered once already."""
+
+    def action() -> None:
+        request = proxy.writes[-1]
+        if resends:
+            request.send_copy()
+        swap()
+        # This makes the front end learn of the rename.
+        name = re.split("[/:?]", request.target)[3]
+        httpx.get(f"{request.node.url}/v1/kv/{name}", trust_env=False)
+
+    db.connect(timeout=60_000)
+    # A client that knows the keyspace's id has no need to ask for it.
+    db("get", key="k")
+    before(proxy, lambda it: it.is_write, action)
+
+
+def incr(key: str, **fields: Any) -> dict[str, Any]:
+    return command("incr", key=key, by="1", **fields)
+
+
+@pytest.mark.parametrize(
+    ("op", "fields", "applied"),
+    [
+        ("batch", {"items": [incr("a"), incr("b")]}, {b"a": b"1", b"b": b"1"}),
+        (
+            "batch",
+            {"items": [command("put", key=it, value="v") for it in "ab"], "level": "one"},
+            {b"a": b"v", b"b": b"v"},
+        ),
+        ("batch", {"items": [command("put", key="a", value=LARGE)]}, {b"a": None}),
+        ("transact", {"items": [incr("a"), incr("b")]}, {b"a": b"1", b"b": b"1"}),
+        ("incr", {"key": "a", "by": "1"}, {b"a": b"1"}),
+        ("put", {"key": "a", "value": LARGE}, {b"a": None}),
+    ],
+    ids=["batch", "plain_batch", "large_item", "transact", "incr", "large_put"],
+)
+def test_an_unnoticed_resend_is_applied_once(
+    db: Driver,
+    swap: Swap,
+    keyspace: Keyspace,
+    restored: Keyspace,
+    proxy: Proxy,
+    op: str,
+    fields: dict[str, Any],
+    applied: dict[bytes, bytes | None],
+) -> None:
+    swap_at_write(db, proxy, lambda: swap(keyspace, restored), resends=True)
+    answer = db.ask(op, **fields)
+    assert (keyspace.contents(), restored.contents()) == (applied, {})
+    assert not codes(answer), answer
+
+
+@pytest.mark.parametrize("shape", ["refused_item", "split", "one_key", "mixed", "large"])
+def test_the_rest_of_a_resent_batch_leaves_the_other_keyspace_alone(
+    db: Driver, swap: Swap, keyspace: Keyspace, restored: Keyspace, proxy: Proxy, shape: str
+) -> None:
+    keyspace.put("b", "old")
+    restored.put("c", "restored")
+    # At this level, serial writes have their own request.
+    items = {
+        "refused_item": [incr("a"), incr("b", if_absent=True)],
+        "split": [command("put", key="a", value="v"), command("get", key="c"), incr("n")],
+        "one_key": [incr("a"), incr("a")],
+        "mixed": [command("put", key="a", value=LARGE), incr("n")],
+        "large": [command("put", key=it, value=LARGE) for it in "ab"],
+    }[shape]
+    swap_at_write(db, proxy, lambda: swap(keyspace, restored), resends=True)
+    answer = db.ask("batch", items=items, level="one")
+    assert restored.contents() == {b"c": b"restored"}
+    assert "restored" not in str(answer)
+
+
+@pytest.mark.parametrize("is_large", [False, True], ids=["small", "large"])
+def test_a_batch_that_was_not_applied_follows_the_name(
+    db: Driver, swap: Swap, keyspace: Keyspace, restored: Keyspace, proxy: Proxy, is_large: bool
+) -> None:
+    restored.put("c", "restored")
+    swap_at_write(db, proxy, lambda: swap(keyspace, restored), resends=False)
+    items = [*(command("put", key=it, value="1") for it in "ab"), command("get", key="c")]
+    answer = db.ask("batch", items=[command("put", key="a", value=LARGE)] if is_large else items)
+    assert not codes(answer), answer
+    written = {b"a": None} if is_large else {b"a": b"1", b"b": b"1"}
+    assert (keyspace.contents(), restored.contents()) == ({}, written | {b"c": b"restored"})
+
+
+def test_a_batch_with_an_outdated_pin_follows_the_name(
+    db: Driver, swap: Swap, keyspace: Keyspace, restored: Keyspace, proxy: Proxy
+) -> None:
+    """Its ids are later than the swap, so they are valid in the new keyspace."""
+
+    def keep_the_old_id(request: Request) -> bytes | None:
+        if "/hello/" not in request.target:
+            return None
+        proxy.intercept, url = lambda _: None, request.node.url + request.target
+        old = httpx.get(url, trust_env=False).headers["dunlin-keyspace-id"]
+        swap(keyspace, restored)
+        httpx.get(f"{request.node.url}/v1/kv/{restored.name}", trust_env=False)
+        headers = "Content-Type: application/json", f"Dunlin-Keyspace-Id: {old}"
+        return response(200, *headers, body=httpx.get(url, trust_env=False).text)
+
+    db.connect(timeout=60_000)
+    db("get", key="k")
+    restored.put("c", "restored")
+    proxy.intercept = keep_the_old_id
+    items = [*(command("put", key=it, value="1") for it in "ab"), command("get", key="c")]
+    answer = db.ask("batch", items=items)
+    assert not codes(answer), answer
+    assert answer["ok"][2]["ok"]["value"] == b"restored"
+    assert (keyspace.contents(), restored.contents().keys()) == ({}, {b"a", b"b", b"c"})
 
 
 def test_a_lock_is_lost(db: Driver, swap: Swap, keyspace: Keyspace, restored: Keyspace) -> None:

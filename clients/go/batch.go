@@ -6,6 +6,7 @@ import (
 	"net/http"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 )
 
@@ -30,6 +31,10 @@ const (
 func (c *Client) Batch(ctx context.Context, ops ...Op) ([]Result, error) {
 	c = c.pinned()
 	results := make([]Result, len(ops))
+	// A large put cannot move an outdated pin, so the batch begins with hello.
+	if slices.ContainsFunc(ops, func(op Op) bool { return len(op.value) > maxPlainBytes }) {
+		c.clock.forget(c.keyspace)
+	}
 	// A request has one level, so the serial writes may need their own.
 	var atLevel, serial []batchItem
 	for i, op := range ops {
@@ -120,6 +125,11 @@ func (c *Client) runChunk(ctx context.Context, chunk []batchItem) error {
 	}
 	k := c.begin(ctx)
 	replies, err := k.sendBatch(items)
+	for err != nil && k.retries.isKeyspaceChanged() && c.pin.release(writeIDs(items)...) {
+		items = k.recall(items)
+		k.id, k.retries = writeID{}, retries{}
+		replies, err = k.sendBatch(items)
+	}
 	var retried []func()
 	for i, item := range items {
 		if err == nil && replies[i].Code == "" {
@@ -145,6 +155,42 @@ func (c *Client) runChunk(ctx context.Context, chunk []batchItem) error {
 	}
 	runConcurrently(append(retried, singles...))
 	return err
+}
+
+func writeIDs(items []batchItem) (ids []string) {
+	for _, item := range items {
+		if item.id.text != "" {
+			ids = append(ids, item.id.text)
+		}
+	}
+	return ids
+}
+
+// recall finds the writes that a proxy has delivered before a swap, and returns the items to send.
+// Each is sent alone, unpinned and with its id, so that the response names its keyspace. If none
+// was applied, the batch starts over.
+func (k *call) recall(items []batchItem) (gets []batchItem) {
+	var mayApply atomic.Bool
+	var writes []func()
+	for _, item := range items {
+		if item.op.verb == "get" {
+			gets = append(gets, item)
+			continue
+		}
+		writes = append(writes, func() {
+			own := *k
+			own.id, own.retries = item.id, retries{}
+			*item.result = own.do(item.op)
+			if item.result.Err == nil || !own.retries.isKeyspaceChanged() {
+				mayApply.Store(true)
+			}
+		})
+	}
+	if runConcurrently(writes); mayApply.Load() {
+		return gets
+	}
+	k.client.pin.reset()
+	return items
 }
 
 // sendBatch gives the writes their ids, and retries the request until a response arrives.

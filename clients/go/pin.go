@@ -2,6 +2,7 @@ package dunlin
 
 import (
 	"cmp"
+	"slices"
 	"sync"
 )
 
@@ -12,7 +13,8 @@ const keyspaceIDHeader = "Dunlin-Keyspace-Id"
 type pin struct {
 	mu       sync.Mutex
 	id       string
-	requests int // those that were sent, except hello
+	requests int      // those that were sent, except hello
+	unpinned []string // the write ids that are sent without the pin, to find out their keyspace
 }
 
 // pinned returns the view of one call.
@@ -36,18 +38,22 @@ func (p *pin) offer(id string) {
 }
 
 // use counts a request, and returns the id for it.
-func (p *pin) use() string {
+func (p *pin) use(writeID string) string {
 	if p == nil {
 		return ""
 	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.requests++
+	if slices.Contains(p.unpinned, writeID) {
+		return ""
+	}
 	return p.id
 }
 
-// release handles keyspace_changed. It reports whether the call has done nothing, and starts over.
-func (p *pin) release() bool {
+// release handles keyspace_changed, and reports whether to send the call's only request again.
+// Its writes are then sent without the pin, and a read starts over.
+func (p *pin) release(writeIDs ...string) bool {
 	if p == nil {
 		return false
 	}
@@ -56,6 +62,28 @@ func (p *pin) release() bool {
 	if p.requests > 1 {
 		return false
 	}
-	p.id, p.requests = "", 0
+	if p.unpinned = writeIDs; len(writeIDs) == 0 {
+		p.id, p.requests = "", 0
+	}
 	return true
+}
+
+// follow moves the pin to the keyspace that has decided an unpinned write.
+func (p *pin) follow(writeID, id string, needsNewID bool) {
+	if p == nil {
+		return
+	}
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	// If one write needs a new id, another may still be found in the renamed keyspace.
+	if slices.Contains(p.unpinned, writeID) && (!needsNewID || len(p.unpinned) == 1) {
+		p.id = cmp.Or(id, p.id)
+	}
+}
+
+// reset lets a call that has had no effect start over.
+func (p *pin) reset() {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.id, p.requests = "", 0
 }

@@ -86,8 +86,9 @@ func (k *call) send(r *request) (_ *response, f *failure) {
 	if err != nil {
 		return nil, &failure{err: ErrInvalidArgument.with("%w", err)}
 	}
+	writeID := r.query.Get("write_id")
 	if !strings.HasPrefix(r.path, "/v1/hello/") {
-		if id := c.pin.use(); id != "" {
+		if id := c.pin.use(writeID); id != "" {
 			req.Header.Set(keyspaceIDHeader, id)
 		}
 	}
@@ -129,12 +130,21 @@ func (k *call) send(r *request) (_ *response, f *failure) {
 		c.pin.offer(id)
 	}
 	if res.StatusCode/100 == 2 {
+		// The response to a large put does not name the keyspace that has applied it.
+		if r.method != http.MethodPut || len(r.body) <= maxPlainBytes {
+			c.pin.follow(writeID, res.Header.Get(keyspaceIDHeader), false)
+		}
 		return res, nil
 	}
 	defer res.close()
-	if f = res.refusal(); f.keyspaceChanged {
-		if c.clock.forget(c.keyspace); c.pin.release() {
-			f.retry = "new"
+	if f = res.refusal(); f.settled {
+		c.pin.follow(writeID, res.Header.Get(keyspaceIDHeader), f.retry == "new")
+	}
+	if f.keyspaceChanged {
+		// The writes of a batch must be recalled first.
+		isBatchOfWrites := writeID == "" && r.query.Has("elapsed_millis")
+		if c.clock.forget(c.keyspace); !isBatchOfWrites && c.pin.release(r.query["write_id"]...) {
+			f.retry = "same"
 		}
 	}
 	return nil, f

@@ -87,6 +87,11 @@ func (r *retries) next(f *failure, nodes int) step {
 	return next
 }
 
+// isKeyspaceChanged reports whether a swap has refused the call, which is not in doubt.
+func (r *retries) isKeyspaceChanged() bool {
+	return !r.inDoubt && r.last != nil && r.last.keyspaceChanged
+}
+
 // result returns the error of a call that gives up. interruption is set if its context has ended.
 func (r *retries) result(interruption *Error) *Error {
 	switch {

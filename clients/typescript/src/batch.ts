@@ -1,9 +1,17 @@
-import { entryOf, keyBytes, toJson, VERSION, type JsonEntry } from "./encoding.js";
+import {
+  entryOf,
+  keyBytes,
+  SMALL_VALUE_BYTES,
+  toJson,
+  VERSION,
+  type JsonEntry,
+} from "./encoding.js";
 import { asDunlinError, type DunlinError } from "./errors.js";
 import { Call } from "./link/call.js";
 import type { WriteId } from "./link/clock.js";
 import { pinned, type Scope } from "./link/link.js";
-import { Attempts, Failure, type Problem } from "./link/retry.js";
+import type { Pin } from "./link/pin.js";
+import { Attempts, Failure, isKeyspaceChanged, type Problem } from "./link/retry.js";
 import { postJson } from "./link/transport.js";
 import { Mutation } from "./mutation.js";
 import { warnOfCallOptions, warnOfOthers } from "./options.js";
@@ -53,6 +61,9 @@ export async function batch(
 ): Promise<BatchResult[]> {
   scope = pinned(scope);
   const all = items.map((item, index): Sent => ({ task: taskOf(item), index }));
+  // A large put cannot move an outdated pin, so the batch begins with `hello`.
+  if (all.some(({ task }) => task.size > SMALL_VALUE_BYTES))
+    scope.link.clock.forget(scope.keyspace);
   // A request has one level, so the serial writes may need their own.
   const leaves = ({ task }: Sent) => task.op !== "get" && task.leaves(options.level);
   const results: BatchResult[] = [];
@@ -108,6 +119,15 @@ async function runGroup(call: Call, items: Sent[], results: BatchResult[]): Prom
   try {
     if (together.length > 0) await call.retry(attempt, attempts);
   } catch (thrown) {
+    const { pin } = call.scope;
+    if (isKeyspaceChanged(thrown) && pin?.requests === 1) {
+      await recall(call, pin, together, results);
+      return runGroup(
+        call,
+        items.filter(({ index }) => !results[index]),
+        results,
+      );
+    }
     const error = asDunlinError(thrown);
     if (!error.inDoubt) throw error;
     const cause = asDunlinError(error.cause);
@@ -119,14 +139,42 @@ async function runGroup(call: Call, items: Sent[], results: BatchResult[]): Prom
     throw cause;
   }
 
+  await runEach(call, items, results, (item) => finish(call, item, attempts.inDoubt));
+}
+
+/**
+ * Finds the writes that a proxy has delivered before a swap. Each is sent alone, unpinned and with
+ * its id, so that the response names its keyspace. If none was applied, the batch starts over.
+ */
+async function recall(call: Call, pin: Pin, items: Sent[], results: BatchResult[]): Promise<void> {
+  const found: BatchResult[] = [];
+  const writes = items.filter(({ id }) => id);
+  pin.unpinned = new Set(writes.map(({ id }) => id?.text));
+  await runEach(call, writes, found, ({ task, id }) =>
+    write(call, task as Mutation, undefined, id),
+  );
+  if (found.some((it) => it.status === "fulfilled" || !isKeyspaceChanged(it.reason))) {
+    Object.assign(results, found);
+  } else {
+    for (const item of writes) item.id = undefined;
+    pin.reset();
+  }
+}
+
+/** Fills in the results of concurrent requests, one for each item. */
+async function runEach(
+  call: Call,
+  items: Sent[],
+  results: BatchResult[],
+  run: (item: Sent) => Promise<Entry | Written | null>,
+): Promise<void> {
   const queue = items.values();
   const worker = async () => {
     for (const item of queue) {
-      const { index } = item;
       try {
-        results[index] = { status: "fulfilled", value: await finish(call, item, attempts.inDoubt) };
+        results[item.index] = { status: "fulfilled", value: await run(item) };
       } catch (error) {
-        results[index] = { status: "rejected", reason: asDunlinError(error) };
+        results[item.index] = { status: "rejected", reason: asDunlinError(error) };
       }
     }
   };

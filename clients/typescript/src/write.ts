@@ -1,4 +1,4 @@
-import { VERSION, type Query } from "./encoding.js";
+import { SMALL_VALUE_BYTES, VERSION, type Query } from "./encoding.js";
 import { DunlinError, invalid } from "./errors.js";
 import { Call, MAX_ATTEMPT_MILLIS } from "./link/call.js";
 import type { WriteId } from "./link/clock.js";
@@ -29,6 +29,7 @@ export function write(
   if ((mutation.value?.length ?? 0) > MAX_RETRIED_BYTES) return sendOnce(call, mutation);
   const attempt = (current: Call, node: URL, query: Query) => {
     const request = mutation.request(current, query);
+    request.isChunked = (mutation.value?.length ?? 0) > SMALL_VALUE_BYTES;
     return current.send(node, request, request.method === "PUT" ? readStored : readWritten);
   };
   return withId(call, attempt, (it) => it.version, attempts, id);

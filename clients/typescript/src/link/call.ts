@@ -5,7 +5,7 @@ import type { Estimate, Hello } from "./clock.js";
 import type { Scope } from "./link.js";
 import { KEYSPACE_ID } from "./pin.js";
 import type { Response } from "./response.js";
-import { Attempts, backoff, Failure } from "./retry.js";
+import { Attempts, backoff, Failure, isKeyspaceChanged } from "./retry.js";
 import type { Request } from "./transport.js";
 import { sleep } from "./waiting.js";
 
@@ -98,11 +98,12 @@ export class Call {
     if (interruption) throw interruption;
     const query = { ...request.query, timeout: `${Math.ceil(time) || 1}ms` };
     const headers = { ...request.headers };
+    const writeId = request.query?.write_id as string | undefined;
     if (link.settings.token) headers.authorization = `Bearer ${link.settings.token}`;
     if (session && /^\/v1\/(kv|maps|sets)\//.test(request.path)) headers[SESSION] = session.token;
     if (pin && !request.path.startsWith("/v1/hello/")) {
-      pin.requests++;
-      if (pin.id) headers[KEYSPACE_ID] = pin.id;
+      const id = pin.use(writeId);
+      if (id) headers[KEYSPACE_ID] = id;
     }
     const traceparent = link.hook("traceparent", () => link.settings.traceparent?.());
     if (traceparent && PRINTABLE.test(traceparent)) headers.traceparent = traceparent;
@@ -118,7 +119,11 @@ export class Call {
       if (keyspaceId) link.keyspaceIds.set(keyspace, keyspaceId);
       if (pin) pin.id ??= keyspaceId;
       if (session) session.token = response.header(SESSION) ?? session.token;
-      if (response.status >= 300) throw await response.failure();
+      const refusal = response.status >= 300 ? await response.failure() : undefined;
+      if (refusal ? refusal.row.doubt === "clear" : !request.isChunked) {
+        pin?.follow(writeId, keyspaceId, refusal?.row.next === "new");
+      }
+      if (refusal) throw refusal;
       return await read(response);
     } catch (error) {
       response?.close();
@@ -128,9 +133,11 @@ export class Call {
       if (performance.now() - started >= time * 0.9) {
         this.attemptMillis = Math.min(time * 2, MAX_ATTEMPT_MILLIS);
       }
-      if (!(error instanceof Failure && error.row.keyspaceChanged)) throw error;
+      if (!isKeyspaceChanged(error)) throw error;
       link.clock.forget(keyspace);
-      throw pin?.release() ? error.startingOver() : error;
+      // The writes of a batch must be recalled first.
+      const isBatchOfWrites = !writeId && request.query?.elapsed_millis !== undefined;
+      throw !isBatchOfWrites && pin?.release(writeId) ? error.startingOver() : error;
     } finally {
       const { method, path } = request;
       const [status, millis] = [response?.status, performance.now() - started];

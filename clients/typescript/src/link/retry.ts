@@ -62,9 +62,9 @@ export class Failure extends DunlinError {
     return new Failure(this.code, this.message, { ...this.#row, doubt: undefined }, this);
   }
 
-  /** Returns this failure for a call that follows its keyspace's name, with new ids. */
+  /** Returns this failure for a call that follows its keyspace's name. Its write id stays. */
   startingOver(): Failure {
-    return new Failure(this.code, this.message, { ...this.#row, next: "new" }, this);
+    return new Failure(this.code, this.message, { ...this.#row, next: "same" }, this);
   }
 
   static transport(kind: keyof typeof TRANSPORT, origin: string, cause: Error): Failure {
@@ -146,6 +146,10 @@ export class Attempts {
 
 export function isTransient(error: unknown): boolean {
   return error instanceof Failure && error.row.next !== "fail";
+}
+
+export function isKeyspaceChanged(error: unknown): error is Failure {
+  return error instanceof Failure && error.row.keyspaceChanged === true;
 }
 
 /** Returns an exponential backoff with jitter, in milliseconds. */

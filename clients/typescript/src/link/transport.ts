@@ -8,6 +8,8 @@ import { Failure, Silence } from "./retry.js";
 import { onAbort } from "./waiting.js";
 
 export interface Request {
+  /** The response to a put of over 256 KiB does not name the keyspace that has applied it. */
+  isChunked?: boolean;
   method: "GET" | "PUT" | "POST";
   /** Already percent-encoded. */
   path: string;

@@ -102,7 +102,7 @@ class Attempts:
     def judge(self, trial: Trial, error: DunlinError) -> Next:
         """Returns the step after an error, and drops an estimate that may have caused it."""
         step = trial.judge(error)
-        if step is Next.BEGIN_ANEW or error.code in WRONG_TIME:
+        if step is Next.BEGIN_ANEW or error.code in WRONG_TIME or error.keyspace_changed:
             self._link.clock.forget(trial.pin.name)
         return step
 

@@ -6,6 +6,7 @@ import json
 from collections import deque
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
+from dataclasses import replace
 
 from ..errors import BatchError, DunlinError, OutcomeUnknown, Unavailable, error_in, error_of
 from ..op import Item
@@ -36,6 +37,10 @@ _GROUP_BYTES = 32 << 20
 
 def _size(item: Item) -> int:
     return len(item.key) + len(item.value or b"") + len(item.fields.get("if_value_base64", ""))
+
+
+def _needs_own_request(item: Item) -> bool:
+    return bool(item.headers) or _size(item) > forms.WHOLE_BYTES
 
 
 def groups(items: Iterable[Item]) -> Iterator[list[Item]]:
@@ -121,7 +126,9 @@ class Batch:
         if pin.is_fixed or self._given_up is not None:
             return False
         lacks_id = pin.expected(True) is None and self._scope.link.is_current is not False
-        return requests > 1 or (lacks_id and self._has_writes and len(self._items) > 1)
+        # A write that needs its own request does not reveal where a node has found its retry.
+        needs_id = lacks_id or _needs_own_request(self._items[0])
+        return requests > 1 or (needs_id and self._has_writes and len(self._items) > 1)
 
     async def _fix_keyspace(self) -> None:
         """Learns the keyspace id with an empty batch."""
@@ -169,7 +176,7 @@ class Batch:
         for at in places:
             item = self._items[at]
             kind, size = item.is_serial, _size(item)
-            if item.headers or size > forms.WHOLE_BYTES:
+            if _needs_own_request(item):
                 yield [at]
                 continue
             if len(requests[kind]) == most or sizes[kind] + size > _REQUEST_BYTES:
@@ -188,10 +195,19 @@ class Batch:
             if self._given_up is not None:
                 for at in places:
                     self._results[at] = self._given_up
-            elif len(places) == 1:
+            elif len(places) == 1 and not self._may_need_recall(self._items[places[0]]):
                 await self._alone(places[0])
             else:
                 await self._together(places)
+
+    def _may_need_recall(self, item: Item) -> bool:
+        """Whether later rounds depend on the keyspace in which this write takes effect."""
+        return (
+            item.op != "get"
+            and len(self._items) > 1
+            and not self._scope.pin.is_fixed
+            and not _needs_own_request(item)
+        )
 
     async def _alone(self, at: int) -> None:
         item, scope = self._items[at], self._scope
@@ -228,6 +244,12 @@ class Batch:
         anew: list[int] = []
         while True:
             errors = await self._attempt({at: trials[at] for at in places}, attempts, level)
+            if not scope.pin.is_fixed and any(it.keyspace_changed for it in errors.values()):
+                places = await self._recall(trials, errors)
+                if places and scope.pin.is_fixed:
+                    # The rest goes where a write was found, or fails if that was renamed.
+                    continue
+                errors = {at: errors[at] for at in places}
             has_advanced, places = len(errors) < len(places), []
             for at, error in errors.items():
                 step = attempts.judge(trial := trials[at], error)
@@ -251,6 +273,35 @@ class Batch:
                 return
             if not places:
                 places, anew = anew, []
+
+    async def _recall(self, trials: dict[int, Trial], errors: dict[int, DunlinError]) -> list[int]:
+        """Finds the writes that a proxy has delivered before a swap. Returns the items to send.
+
+        Each is sent alone, unpinned and with its id, so that the response names its keyspace.
+        """
+        pin, errors = self._scope.pin, dict(errors)
+        for at in [at for at in errors if trials[at].is_write]:
+            (alone := self._scope.begin()).pin.fix(None)
+            trial = replace(trials[at], pin=alone.pin, is_callers_id=True)
+            try:
+                self._results[at] = await alone.write(self._items[at], self._level, trial)
+                pin.fix(alone.pin.id)
+            except DunlinError as error:
+                if error.code == "NOT_APPLIED":
+                    trials[at].op_id = trials[at].write_id = None
+                    continue
+                self._fail(at, error)
+                if isinstance(error, OutcomeUnknown | Unavailable):
+                    # The batch may belong to either keyspace, so nothing else can be sent.
+                    self._given_up = errors[at]
+            except Exception as cause:
+                self._fail(at, self._interrupted(cause))
+            del errors[at]
+            if self._given_up is not None:
+                for other, refusal in errors.items():
+                    self._results[other] = refusal
+                return []
+        return list(errors)
 
     async def _attempt(
         self, trials: dict[int, Trial], attempts: Attempts, level: Level | None

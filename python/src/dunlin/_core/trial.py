@@ -83,8 +83,8 @@ class Trial:
             may_repeat = self.op_id is not None and error.code == "TIMEOUT"
             return Next.REPEAT if may_repeat else Next.FAIL
         if error.keyspace_changed and not self.pin.is_fixed:
-            # The name had changed before this call began.
-            return Next.BEGIN_ANEW if owns_id else Next.REPEAT
+            # The id stays, because a proxy may have delivered it before the name changed.
+            return Next.REPEAT
         if error.code in _DECIDED or error.failed_items:
             self.doubt = None
         if owns_id and self.doubt is None and error.code in (*WRONG_TIME, "NOT_APPLIED"):
@@ -105,9 +105,9 @@ class Trial:
             self.doubt = error if isinstance(error, OutcomeUnknown) else OutcomeUnknown(*error.args)
             self.doubt.operation_id = problem.get("operation_id", known)
         if error.keyspace_changed and not self.pin.is_fixed and self.doubt is None:
-            return Next.BEGIN_ANEW
+            return Next.REPEAT
         if "in_doubt" in problem:
-            if problem.get("retry") == "new" and self.doubt is None:
+            if problem.get("retry") == "new" and self.doubt is None and not self.is_callers_id:
                 return Next.BEGIN_ANEW
             return Next.REPEAT if problem.get("retry") == "same" else Next.FAIL
         is_old_node = error.code == "INVALID_ARGUMENT"

@@ -13,6 +13,7 @@ import java.util.stream.Collectors;
 final class Batch {
   private static final int MAX_ITEMS = 1000;
   private static final int MAX_BYTES = 4 << 20;
+  private static final int MAX_RESTARTS = 3;
 
   /** A value of 1 MiB with every byte escaped, and its attributes. */
   private static final long MAX_READ_BYTES = 7 << 20;
@@ -33,6 +34,7 @@ final class Batch {
   private List<Item> pending;
   private long generatedAt;
   private boolean answered;
+  private int restarts;
 
   private Batch(Scope scope, List<Item> items) {
     this.scope = scope;
@@ -41,6 +43,10 @@ final class Batch {
 
   static List<Result> run(Scope scope, List<Op> ops) {
     List<Item> items = ops.stream().map(Item::new).toList();
+    // A large put cannot move an outdated pin, so the batch begins with hello.
+    if (ops.stream().anyMatch(it -> it.value != null && it.value.length() > Request.SMALL_BYTES)) {
+      scope.transport().clock.forget(scope.keyspace());
+    }
     // A request has one level, so the serial writes may need their own.
     var leaving = items.stream().collect(Collectors.partitioningBy(it -> scope.leavesLevel(it.op)));
     Result unsent = null;
@@ -86,6 +92,13 @@ final class Batch {
       if (last == null) {
         return new Result.Failed(e);
       }
+      List<Item> writes = pending.stream().filter(it -> it.id != null).toList();
+      if (last.keyspaceChanged
+          && restarts++ < MAX_RESTARTS
+          && scope.pin().release(writes.stream().map(it -> it.id).toList())) {
+        recall(writes);
+        return send();
+      }
       for (Item item : pending) {
         Failure failure =
             item.failure == null || last.next == Failure.Next.FAIL ? last : item.failure;
@@ -93,6 +106,38 @@ final class Batch {
       }
       return answered ? null : new Result.Failed(last.toException(false));
     }
+  }
+
+  /**
+   * Finds the writes that a proxy has delivered before a swap. Each is sent alone, unpinned and
+   * with its id, so that the response names its keyspace. If none was applied, the batch starts
+   * over.
+   */
+  private void recall(List<Item> writes) {
+    for (Item item : writes) {
+      Call call = Call.continuing(scope, item.id, generatedAt);
+      try {
+        item.result = call.write(Writes.attempt(scope, item.op), Result.Written::version);
+      } catch (DunlinException e) {
+        Failure last = call.failure();
+        if (e.inDoubt() || last == null || !last.keyspaceChanged) {
+          item.result = new Result.Failed(e);
+        } else {
+          item.id = null;
+        }
+        if (last != null && last.next != Failure.Next.FAIL) {
+          // The other writes would only time out too.
+          writes.stream()
+              .filter(it -> it.result == null)
+              .forEach(it -> it.result = failed(it, last));
+          break;
+        }
+      }
+    }
+    if (writes.stream().allMatch(it -> it.id == null)) {
+      scope.pin().reset();
+    }
+    pending = pending.stream().filter(it -> it.result == null).toList();
   }
 
   private Void attempt(Call call) throws Failure {

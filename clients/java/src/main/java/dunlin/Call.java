@@ -2,6 +2,7 @@ package dunlin;
 
 import static java.util.concurrent.TimeUnit.MILLISECONDS;
 
+import java.util.List;
 import java.util.function.Function;
 
 /** Runs attempts at one node after another, under one deadline. */
@@ -72,10 +73,16 @@ final class Call {
 
   /** Returns a call that continues a write in doubt. */
   static Call inDoubt(Scope scope, String writeId, long generatedAt) {
+    Call next = continuing(scope, writeId, generatedAt);
+    next.retry.inDoubt = true;
+    return next;
+  }
+
+  /** Returns a call that continues a write under its id. */
+  static Call continuing(Scope scope, String writeId, long generatedAt) {
     var next = new Call(scope);
     next.writeId = writeId;
     next.generatedAt = generatedAt;
-    next.retry.inDoubt = true;
     return next;
   }
 
@@ -169,7 +176,7 @@ final class Call {
     long timeout = Math.min(share, left - grace);
     request.param("timeout", timeout + "ms");
     if (!request.path.startsWith("/v1/hello/")) {
-      request.headers.compute(Pin.HEADER, (name, old) -> pin.use());
+      request.headers.compute(Pin.HEADER, (name, old) -> pin.use(writeId));
     }
     transport.hooks.trace(request);
     String url = transport.nodes.get(node);
@@ -182,15 +189,26 @@ final class Call {
       if (response.status / 100 != 2) {
         throw response.failure();
       }
+      // The response to a large put does not name the keyspace that has applied it.
+      if (!request.method.equals("PUT") || request.body.length <= Request.SMALL_BYTES) {
+        pin.follow(writeId, response, false);
+      }
       return response;
     } catch (Failure failure) {
       failed = failure;
       if (response != null) {
         response.close();
+        if (failure.settled) {
+          pin.follow(writeId, response, failure.next == Failure.Next.NEW_ID);
+        }
       }
       if (failure.keyspaceChanged) {
         transport.clock.forget(scope.keyspace());
-        failure.next = pin.release() ? Failure.Next.NEW_ID : failure.next;
+        // The writes of a batch must be recalled first.
+        boolean isBatchOfWrites = request.write && request.path.endsWith(":batch");
+        if (!isBatchOfWrites && pin.release(writeId == null ? List.of() : List.of(writeId))) {
+          failure.next = Failure.Next.SAME_ID;
+        }
       }
       throw failure;
     } finally {
