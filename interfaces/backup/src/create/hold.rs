@@ -38,13 +38,12 @@ fn with_transactions<'a>(
 }
 
 impl Backup {
-    /// Follows a complete run with a held one.
+    /// Follows a run with a held one. Keyspaces that it has skipped are not held.
     pub(super) async fn run_held(&mut self, mut last: Run) -> Result<Run, Error> {
         self.defers = false;
         for _ in 0..CATCH_UPS {
             if last.ended.since(last.began) > SHORT {
-                let run = with_counts_of(self.run().await?, &last);
-                last = self.require_complete(run)?;
+                last = with_counts_of(self.run().await?, &last);
             }
         }
         let saved = self.base.iter().flat_map(|it| it.keyspaces.values());

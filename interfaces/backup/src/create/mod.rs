@@ -186,10 +186,12 @@ impl Backup {
             ended = last.map(|last| earlier.fold(last, with_counts_of));
         }
         if self.options.holds_transactions
-            && self.failure.is_none()
+            && !self.lacks_system
             && let Ok(first) = ended
         {
-            ended = Box::pin(self.run_held(first)).await;
+            let failure = self.failure.clone();
+            let held = Box::pin(self.run_held(first)).await;
+            ended = held.map_err(|error| failure.unwrap_or(error));
         }
         self.give_up().await;
         self.retries.give_up().await;

@@ -9,7 +9,7 @@ use crate::interruptions::interrupt;
 use crate::{SECOND, Shelf, cluster, connect, contents, fill, noise};
 
 /// Makes a run that must be partial.
-async fn partial(backup: Backup) -> Result<(Run, Error)> {
+pub(crate) async fn partial(backup: Backup) -> Result<(Run, Error)> {
     let progress = backup.progress();
     let error = backup.once().await.err().ok_or("it has succeeded")?;
     Ok((progress.partial_run().ok_or(error.clone())?, error))
@@ -128,6 +128,20 @@ fn a_keyspace_without_a_majority_keeps_its_last_good_run() {
                 .kept_runs,
             1
         );
+        Ok(())
+    });
+}
+
+#[test]
+fn the_keyspaces_that_a_partial_run_saves_are_held() {
+    cluster(3).run(async |net| {
+        let (client, shelf) = (connect(&net).await?, Shelf::new());
+        fragile(&client, "weak").await?;
+        net.crash(3);
+        let backup = shelf.backup(&client, |it| it.holds_transactions = true);
+        let (run, error) = partial(backup).await?;
+        assert_eq!(error.status(), Status::Unavailable);
+        assert!(run.is_held && skipped(&run) == ["weak"], "{run:?}");
         Ok(())
     });
 }
