@@ -1,10 +1,11 @@
 //! [`Catalog`]: the runs that a store has.
 
+use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
 use dunlin_client::Client;
-use dunlin_protocol::Millis;
 use dunlin_protocol::system::Backups;
+use dunlin_protocol::{Epoch, Millis};
 use futures_util::{Stream, StreamExt, stream};
 
 use crate::error::{Damage, Error};
@@ -62,6 +63,32 @@ pub(crate) fn manifests(
 ) -> impl Stream<Item = (RunName, Result<Option<Manifest>, Error>)> + Unpin {
     let read = move |name| async move { (name, store.manifest(name).await) };
     stream::iter(names).map(read).buffered(READS)
+}
+
+/// Reads manifests like [`manifests`], the best one first. That is the newest, except that an
+/// [unconfirmed](Manifest::is_unconfirmed) run comes after earlier runs of a higher epoch: a
+/// failed-over region that is only cut off still serves its outdated data.
+pub(crate) fn ranked(
+    store: &Store,
+    names: Vec<RunName>,
+) -> impl Stream<Item = (RunName, Result<Option<Manifest>, Error>)> + Unpin {
+    // These are read again when they are due, because a long outage leaves thousands.
+    let mut waiting = Vec::new();
+    let read = manifests(store, names).map(Some);
+    read.chain(stream::iter([None])).flat_map(move |mut next| {
+        let (mut epoch, mut due) = (Epoch(0), Vec::new());
+        if let Some((name, Ok(Some(manifest)))) = &next {
+            epoch = manifest.epoch;
+            if manifest.is_unconfirmed() && epoch > Epoch(0) {
+                waiting.push((epoch, *name));
+                (epoch, next) = (Epoch(u64::MAX), None);
+            }
+        }
+        due.extend(waiting.extract_if(.., |it| it.0 >= epoch));
+        due.sort_by_key(|it| Reverse(it.0));
+        let due = due.into_iter().map(|it| it.1).collect();
+        manifests(store, due).chain(stream::iter(next))
+    })
 }
 
 /// Returns whether the cluster was bootstrapped again since a run. It then has the same id.

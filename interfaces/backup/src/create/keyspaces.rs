@@ -210,6 +210,7 @@ impl Reading<'_> {
             cursors: before.map_or(vec![None; LANES], |it| it.cursors.clone()),
             layers: before.map_or(Vec::new(), |it| it.layers.clone()),
             check: backup.check_of(before, self.id),
+            loss: before.and_then(|it| it.loss),
         };
         let pass = Pass {
             client: client.in_keyspace(&keyspace.name).pinned_to(keyspace.id),

@@ -156,7 +156,10 @@ impl Pass {
                         .uncovered
                         .retain(|it| usize::from(*it) / width != lane);
                 }
-                LaneEvent::Loss => *has_found_loss = true,
+                LaneEvent::Loss => {
+                    *has_found_loss = true;
+                    written.saved.loss = Some(written.saved.run);
+                }
                 LaneEvent::TooLarge => return Ok(None),
                 LaneEvent::Failed(error) => {
                     if error.status() == Status::UnknownKeyspace {

@@ -81,7 +81,9 @@ impl Backup {
             (!skipped.is_empty()).then_some(Choice::of(asked))
         };
         let ids = Vec::from_iter(keyspaces.iter().map(|it| it.id));
-        let scope = part_of.map_or(asked, |choice| RunName::scope_of_part(choice, &ids));
+        let epoch = survey.topology.epoch;
+        let unconfirmed = self.lacks_system.then_some(epoch);
+        let scope = part_of.map_or(asked, |it| RunName::scope_of_part(it, &ids, unconfirmed));
         let scope = scope_in(&self.store, scope);
         let is_held = self
             .held
@@ -113,6 +115,7 @@ impl Backup {
             members: members.map(|it| (it.id, it.data)).collect(),
             service: survey.service.clone(),
             cors: ids.iter().filter_map(cors).collect(),
+            epoch,
         }
     }
 

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use dunlin_protocol::{ClusterId, ClusterSettings, DataId, Keyspace, KeyspaceId};
-use dunlin_protocol::{Millis, NodeId, Stamp};
+use dunlin_protocol::{Epoch, Millis, NodeId, Stamp};
 use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
 
@@ -47,6 +47,9 @@ pub(crate) struct Manifest {
     /// The CORS rules of the keyspaces that have any.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) cors: BTreeMap<KeyspaceId, ByteBuf>,
+    /// The epoch of the topology by which it began. 0 before 0.1.3.
+    #[serde(default)]
+    pub(crate) epoch: Epoch,
 }
 
 /// What a cluster has beside its keyspaces and tokens.
@@ -89,6 +92,11 @@ impl Manifest {
     pub(crate) fn choice(&self) -> Choice {
         self.part_of.unwrap_or(Choice::of(self.name.scope))
     }
+
+    /// Whether it was made without a majority, and so perhaps by an outdated topology.
+    pub(crate) fn is_unconfirmed(&self) -> bool {
+        self.skipped.iter().any(Skipped::is_system)
+    }
 }
 
 /// A keyspace in a backup.
@@ -110,6 +118,9 @@ pub(crate) struct Saved {
     /// The last check of the layers.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) check: Option<Check>,
+    /// The last run that found that the cluster may have lost writes.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) loss: Option<Stamp>,
 }
 
 /// When the layers of a keyspace were found intact.

@@ -1,6 +1,6 @@
 //! The names of the files. A file with any other name is left alone.
 
-use dunlin_protocol::{ClusterId, KeyspaceId, Millis, Stamp};
+use dunlin_protocol::{ClusterId, Epoch, KeyspaceId, Millis, Stamp};
 use object_store::path::Path;
 use serde::{Deserialize, Serialize};
 
@@ -124,11 +124,13 @@ impl RunName {
         }
     }
 
-    /// Returns the scope of a run that has saved only these keyspaces of a choice.
-    pub(crate) fn scope_of_part(choice: Choice, saved: &[KeyspaceId]) -> u32 {
+    /// Returns the scope of a run that has saved only these keyspaces of a choice. An unconfirmed
+    /// run adds its epoch, so that it does not hide the last run of a newer topology.
+    pub(crate) fn scope_of_part(choice: Choice, saved: &[KeyspaceId], epoch: Option<Epoch>) -> u32 {
         // No name has a space.
         let words = saved.iter().map(|id| format!("{} {}", choice as u8, id.0));
-        Self::scope_of(&Vec::from_iter(words))
+        let epoch = epoch.map(|it| format!("epoch {}", it.0));
+        Self::scope_of(&Vec::from_iter(words.chain(epoch)))
     }
 
     /// Returns a path that sorts before all runs that ended from this time on.

@@ -2,21 +2,25 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::time::Duration;
 
-use dunlin_protocol::{KeyspaceId, Stamp};
+use dunlin_protocol::{KeyspaceId, Millis, Stamp};
 use futures_util::StreamExt;
 
 use super::Retention;
-use crate::catalog::manifests;
+use crate::catalog::ranked;
 use crate::error::Error;
 use crate::format::{Choice, Manifest, Name, RunName};
 use crate::run::Skipped;
 use crate::store::Store;
 
+/// How long the last held run and the last run before a loss stay, whatever the rules say.
+const GRACE: Duration = Duration::from_secs(7 * 86_400);
+
 /// The runs that stay, each with a reason.
 pub(super) type Kept = BTreeMap<RunName, String>;
 
-/// All runs, the newest first. Runs with the same contents share them.
+/// All runs, the [best](ranked) first. Runs with the same contents share them.
 pub(super) struct History(Vec<(RunName, Arc<Contents>)>);
 
 /// What a prune needs of a manifest.
@@ -27,6 +31,11 @@ struct Contents {
     saved: BTreeMap<KeyspaceId, (String, Stamp)>,
     skipped: Vec<Skipped>,
     has_tokens: bool,
+    is_held: bool,
+    /// Whether it only prepares a held run, or was made without a majority.
+    is_provisional: bool,
+    /// For each keyspace that may have lost writes, the last run that found this.
+    losses: BTreeSet<(KeyspaceId, Stamp)>,
 }
 
 impl Contents {
@@ -36,6 +45,9 @@ impl Contents {
         let skipped = manifest.iter().flat_map(|it| &it.skipped).cloned();
         Self {
             choice: manifest.map_or(Choice::of(run.scope), Manifest::choice),
+            losses: (saved.clone())
+                .filter_map(|it| Some((it.id, it.loss?)))
+                .collect(),
             saved: saved
                 .map(|it| (it.id, (it.name.clone(), it.origin)))
                 .collect(),
@@ -46,6 +58,8 @@ impl Contents {
                 })
                 .collect(),
             has_tokens: manifest.is_some_and(|it| it.tokens.is_some()),
+            is_held: manifest.is_some_and(|it| it.is_held),
+            is_provisional: manifest.is_some_and(|it| it.precedes_hold || it.is_unconfirmed()),
         }
     }
 
@@ -72,7 +86,7 @@ impl Contents {
 impl History {
     pub(super) async fn load(store: &Store, runs: &[RunName]) -> Result<Self, Error> {
         let (mut history, mut last) = (Vec::new(), BTreeMap::<_, Arc<Contents>>::new());
-        let mut read = manifests(store, runs.to_vec());
+        let mut read = ranked(store, runs.to_vec());
         while let Some((run, manifest)) = read.next().await {
             let manifest = match manifest {
                 Err(Error::Damaged(_)) => None,
@@ -98,7 +112,11 @@ impl History {
 
     pub(super) fn kept(&self, retention: &Retention) -> Kept {
         let mut kept = Kept::new();
-        self.apply_rules(retention, &mut kept);
+        let Some((newest, _)) = self.0.first() else {
+            return kept;
+        };
+        self.apply_rules(retention, newest.ended, &mut kept);
+        self.keep_before_losses(retention.present(newest.ended), &mut kept);
         self.keep_named(&mut kept);
         self.keep_fullest(&mut kept);
         self.keep_last_good(&mut kept);
@@ -115,18 +133,28 @@ impl History {
         runs.map(|(run, _)| *run).collect()
     }
 
-    fn apply_rules(&self, retention: &Retention, kept: &mut Kept) {
-        let Some((newest, _)) = self.0.first() else {
-            return;
-        };
+    fn apply_rules(&self, retention: &Retention, newest: Millis, kept: &mut Kept) {
+        let provisional = BTreeSet::from_iter(self.select(&|it| it.is_provisional));
+        let held = BTreeSet::from_iter(self.select(&|it| it.is_held));
         let mut apply = |runs: &[RunName], what: &str| {
-            for (run, option) in retention.kept(runs, newest.ended) {
-                kept.entry(run)
-                    .or_insert_with(|| format!("{option}, among the runs of {what}"));
+            // Provisional runs must displace no others, but at times they are all that there is.
+            let mut regular = runs.to_vec();
+            regular.retain(|it| !provisional.contains(it));
+            for runs in [&regular, runs] {
+                for (run, option) in retention.kept(runs, newest) {
+                    kept.entry(run)
+                        .or_insert_with(|| format!("{option}, among the runs of {what}"));
+                }
             }
             if let Some(run) = runs.first() {
                 kept.entry(*run)
                     .or_insert_with(|| format!("the newest run of {what}"));
+            }
+            if let Some(run) = runs.iter().find(|it| held.contains(it))
+                && retention.present(newest).since(run.ended) < GRACE
+            {
+                kept.entry(*run)
+                    .or_insert_with(|| format!("the last held run of {what}, for a week"));
             }
         };
         apply(
@@ -141,7 +169,7 @@ impl History {
             // Runs from after a drop count, too, so that the keyspace ages out. Runs that have
             // skipped it do not, so that failures do not displace its history.
             let mut runs = self.select(&|it| it.has_name(name) || it.rules_out(name));
-            let first = self.select(&|it| it.has_name(name)).pop();
+            let first = self.select(&|it| it.has_name(name)).into_iter().min();
             runs.retain(|it| Some(*it) >= first);
             apply(&runs, &format!("`{name}`"));
         }
@@ -154,6 +182,28 @@ impl History {
         {
             if scopes.insert(run.scope) && contents.saved.is_empty() {
                 apply(&[*run], "unknown keyspaces");
+            }
+        }
+    }
+
+    /// Keeps a keyspace's last run before a recent loss, which may have the only copy of some keys.
+    /// The first run after the loss stays as its record, which a full run does not inherit.
+    fn keep_before_losses(&self, now: Millis, kept: &mut Kept) {
+        let mut losses = BTreeSet::<&(KeyspaceId, Stamp)>::new();
+        for (_, contents) in &self.0 {
+            losses.extend(&contents.losses);
+        }
+        losses.retain(|(_, found)| now.since(found.wall()) < GRACE);
+        for loss @ (id, found) in losses {
+            let mut before = self.select(&|it| it.saved.contains_key(id)).into_iter();
+            let Some(before) = before.find(|it| it.id < *found) else {
+                continue;
+            };
+            let after = self.select(&|it| it.losses.contains(loss)).pop();
+            for run in after.into_iter().chain([before]) {
+                kept.entry(run).or_insert_with(|| {
+                    format!("before or after the loss or rollback of a replica that run {found} has found, for a week")
+                });
             }
         }
     }
@@ -205,6 +255,7 @@ impl History {
     /// Keeps the runs from which a restore takes what a kept run has skipped.
     fn keep_last_good(&self, kept: &mut Kept) {
         let (mut good, mut added) = (BTreeMap::new(), Kept::new());
+        let ranks = BTreeMap::from_iter(self.0.iter().map(|(run, _)| run).zip(0_usize..));
         for (run, contents) in self.0.iter().filter(|(run, _)| kept.contains_key(run)) {
             for skipped in &contents.skipped {
                 let name = &skipped.name;
@@ -212,7 +263,7 @@ impl History {
                     .entry((skipped.id, name))
                     .or_insert_with(|| self.select(&|it| it.makes_up_for(skipped)));
                 // A retry may have begun before the run, and ended after it.
-                let earlier = &good[good.partition_point(|it| it > run)..];
+                let earlier = &good[good.partition_point(|it| ranks[it] < ranks[run])..];
                 let ended = earlier.iter().find(|it| it.ended <= run.ended);
                 for last in earlier.first().into_iter().chain(ended) {
                     added.entry(*last).or_insert_with(|| {

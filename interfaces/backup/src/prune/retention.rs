@@ -15,7 +15,8 @@ use crate::format::RunName;
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct Retention {
-    /// Keeps all runs that ended at most this long before the newest one.
+    /// Keeps the runs that restore any moment of this period before the newest one: those that
+    /// ended in it, and the run that was current at its start.
     pub within: Duration,
     /// The present time, if the caller has a clock. `within` counts back from it if the newest run
     /// claims to be later, so that a run with a wrong time does not displace all others. Without
@@ -60,15 +61,19 @@ impl Retention {
         Ok(())
     }
 
-    /// Applies the rules to the runs of one keyspace, of which the newest is first. `newest` is
+    /// Returns the time from which periods count back, if the newest run ended at `newest`.
+    pub(super) fn present(&self, newest: Millis) -> Millis {
+        newest.min(self.now.unwrap_or(Millis::MAX))
+    }
+
+    /// Applies the rules to the runs of one keyspace, of which the best is first. `newest` is
     /// when the newest run of the store ended. Returns the runs that stay, each with its option.
     pub(super) fn kept(&self, runs: &[RunName], newest: Millis) -> Vec<(RunName, &'static str)> {
-        let from = newest
-            .min(self.now.unwrap_or(Millis::MAX))
-            .minus(self.within);
-        let recent = runs
-            .iter()
-            .filter(|it| it.ended >= from && !self.within.is_zero());
+        let from = self.present(newest).minus(self.within);
+        // After an outage, this run may have the only copy of keys that the outage has lost.
+        let current = runs.iter().find(|it| it.ended <= from);
+        let recent = runs.iter().filter(|it| it.ended >= from).chain(current);
+        let recent = recent.filter(|_| !self.within.is_zero());
         let mut kept = Vec::from_iter(recent.map(|it| (*it, "--keep")));
         kept.extend(runs.iter().take(self.last).map(|it| (*it, "--keep-last")));
         for (count, millis, option) in [

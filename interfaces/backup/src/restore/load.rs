@@ -9,10 +9,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use dunlin_client::boxed;
-use dunlin_client::{Batched, Client, Key, Level, Stamp, Write};
+use dunlin_client::{Batched, Client, Key, Level, Stamp, Status, Write};
 use dunlin_protocol::message::Batch;
 use futures_util::stream::BoxStream;
-use futures_util::{StreamExt, stream};
+use futures_util::{StreamExt, TryFutureExt, stream};
 use tokio::io::{AsyncRead, ReadBuf};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
@@ -214,7 +214,12 @@ impl Load {
         let (mut singles, mut wave) = (singles.into_iter(), FIRST_WAVE);
         while singles.len() > 0 {
             let (began, some) = (Instant::now(), singles.by_ref().take(wave));
-            let writes = Vec::from_iter(some.map(|(key, value)| boxed(self.write(key, value))));
+            let writes = Vec::from_iter(some.map(|(key, value)| {
+                boxed(
+                    self.write(key, value)
+                        .map_err(|it| with_remedy(it, key, value)),
+                )
+            }));
             futures_util::future::try_join_all(writes).await?;
             let is_fast = began.elapsed() < FAST_WAVE;
             wave = if is_fast { wave * 4 } else { wave.div_ceil(2) };
@@ -313,6 +318,22 @@ impl Load {
             failure,
         }
     }
+}
+
+/// Says how to restore a value that the cluster refuses as too large.
+fn with_remedy(error: Error, key: &Key, value: &Value) -> Error {
+    let (status, len) = (error.status(), value.len());
+    if status != Status::ValueTooLarge {
+        return error;
+    }
+    let key = String::from_utf8_lossy(key.as_bytes());
+    Error::Cluster(dunlin_client::Error::Refused {
+        status,
+        message: format!(
+            "the value of {key:?} has {len} bytes: allow at least that with `dunlin cluster set values.max_bytes {len}`, and repeat the command. You can lower the limit afterwards"
+        ),
+        counts: Default::default(),
+    })
 }
 
 /// Adds the level, the attributes and the expiry to the write of a value.

@@ -43,6 +43,9 @@ pub struct RestoreOptions {
     pub at: Option<Moment>,
     /// Only keys that begin with this are restored.
     pub prefix: Bytes,
+    /// Whether to restore no keyspace, but the tokens and S3 keys that the cluster lacks. That
+    /// includes tokens that were revoked since the run.
+    pub only_tokens: bool,
     /// Maximum number of bytes that are written in a second. 0 means no limit.
     pub bytes_per_second: u64,
     /// How often the restore tells the cluster how far it is.
@@ -58,6 +61,7 @@ impl Default for RestoreOptions {
             new_name: None,
             at: None,
             prefix: Bytes::new(),
+            only_tokens: false,
             bytes_per_second: 0,
             checkpoint_period: Duration::from_secs(2),
             stale_after: Duration::from_secs(3_600),

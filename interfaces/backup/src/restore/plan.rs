@@ -4,12 +4,12 @@ use std::collections::BTreeMap;
 use std::collections::btree_map::Entry::Vacant;
 
 use dunlin_client::{Client, Keyspace, KeyspaceId, Level, Topology};
-use dunlin_protocol::{Millis, Tokens};
+use dunlin_protocol::{ClusterSettings, Millis, Stamp, Tokens};
 use futures_util::StreamExt;
 
 use super::fit::fit;
 use super::journal::{self, Attempt, Entry, Journal};
-use super::sources::{Source, Sources};
+use super::sources::{Source, Sources, runs_at};
 use super::{Planned, Restore, RestoreOptions, Start};
 use crate::catalog::{Catalog, is_reset_since, manifests};
 use crate::error::Error;
@@ -51,6 +51,9 @@ impl Restore {
             tokens: Tokens::default(),
             service: Service::default(),
         };
+        if restore.options.only_tokens {
+            return Box::pin(restore.plan_only_tokens(catalog, now)).await;
+        }
         let sources = match Box::pin(restore.interrupted(&journal, &topology)).await? {
             Some((attempt, sources)) => {
                 restore.attempt.at.clone_from(&attempt.at);
@@ -74,6 +77,12 @@ impl Restore {
                     source.run.id
                 ));
             }
+            if source.is_unconfirmed {
+                restore.progress.note(format!(
+                    "run {} was made without a majority. If its region had been failed over, it lacks all writes since: choose another run from `dunlin backup list` with `--at`",
+                    source.run.id
+                ));
+            }
             match Box::pin(restore.plan_keyspace(source, &journal, &topology)).await? {
                 Ok(planned) => restore.keyspaces.push(planned),
                 Err(name) => taken.push(name),
@@ -82,12 +91,15 @@ impl Restore {
         if !taken.is_empty() {
             return Err(Error::Exists(taken));
         }
-        // A cluster that still runs has lost no token, and must not get back a revoked one.
+        // A cluster that still runs must not get back a revoked token unasked.
         let is_foreign = catalog.0[0].cluster != RunName::tag_of(topology.cluster)
             || Box::pin(restore.follows_reset()).await?;
         let present = restore.present_tokens().await?;
         if restore.options.keyspaces.is_empty() && is_foreign {
-            Box::pin(restore.plan_tokens(catalog, &present, now)).await?;
+            let newest = restore.keyspaces.iter().map(|it| it.run).max();
+            Box::pin(restore.plan_tokens(catalog, newest, &present, now)).await?;
+        } else if !is_foreign {
+            Box::pin(restore.note_absent_tokens(&present, now)).await?;
         }
         restore.note_access(&present, now);
         let ended = restore.keyspaces.iter().map(|it| it.ended).max();
@@ -98,6 +110,37 @@ impl Restore {
             ));
         }
         Ok(restore)
+    }
+
+    async fn plan_only_tokens(mut self, catalog: Catalog, now: Millis) -> Result<Self, Error> {
+        let run = runs_at(&catalog, self.options.at, now)?[0].id;
+        let present = self.present_tokens().await?;
+        self.plan_tokens(catalog, Some(run), &present, now).await?;
+        self.progress.note(if self.tokens.0.is_empty() {
+            format!("run {run} has no token that the cluster lacks: choose a run from before the loss with `--at`")
+        } else {
+            format!("the tokens are from run {run}: revoke again any that were revoked since")
+        });
+        Ok(self)
+    }
+
+    /// Names the tokens that the newest restored run has, and the cluster lacks.
+    async fn note_absent_tokens(&self, present: &Tokens, now: Millis) -> Result<(), Error> {
+        let Some(run) = self.keyspaces.iter().map(|it| it.run_name).max() else {
+            return Ok(());
+        };
+        let record = self.store.manifest(run).await?.and_then(|it| it.tokens);
+        let saved = record.and_then(|it| Tokens::from_bytes(&it).ok());
+        let mut absent = saved.unwrap_or_default().0;
+        absent.retain(|name, it| !it.has_ended(now) && !present.0.contains_key(name));
+        if !absent.is_empty() {
+            self.progress.note(format!(
+                "tokens that the cluster lacks are not restored, because they may have been revoked: {}. If they were lost, run `dunlin restore TARGET --only-tokens --at {}`",
+                dunlin_protocol::abridge(absent.keys().map(|it| format!("`{it}`"))),
+                run.id
+            ));
+        }
+        Ok(())
     }
 
     /// Returns whether the cluster was bootstrapped again since the newest run that is restored.
@@ -309,12 +352,12 @@ impl Restore {
         Ok(retry(first).await?.is_none())
     }
 
-    /// Returns the tokens of the newest run that has them, and is no newer than the keyspaces.
+    /// Returns the tokens of the newest run that has them, up to the run `newest`.
     async fn saved_tokens(
         &self,
         Catalog(mut runs): Catalog,
+        newest: Option<Stamp>,
     ) -> Result<(Tokens, Option<Service>), Error> {
-        let newest = self.keyspaces.iter().map(|it| it.run).max();
         runs.retain(|run| Some(run.id) <= newest);
         let mut read = manifests(&self.store, runs);
         while let Some((run, manifest)) = read.next().await {
@@ -363,10 +406,14 @@ impl Restore {
     async fn plan_tokens(
         &mut self,
         catalog: Catalog,
+        newest: Option<Stamp>,
         present: &Tokens,
         now: Millis,
     ) -> Result<(), Error> {
-        let (saved, service) = self.saved_tokens(catalog).await?;
+        let (saved, mut service) = self.saved_tokens(catalog, newest).await?;
+        if let Some(service) = service.as_mut().filter(|_| self.options.only_tokens) {
+            service.settings = ClusterSettings::default();
+        }
         self.plan_service(service).await?;
         for (name, token) in saved.0.into_iter().filter(|(_, it)| !it.has_ended(now)) {
             match present.0.get(&name) {
@@ -392,6 +439,10 @@ fn has_left(entry: &Entry, name: &str, is_free: bool, topology: &Topology) -> bo
 }
 
 fn check(options: &RestoreOptions) -> Result<(), Error> {
+    if options.only_tokens && !options.keyspaces.is_empty() {
+        let message = "--only-tokens restores no keyspace: leave out --keyspace";
+        return Err(Error::Invalid(message.to_owned()));
+    }
     let Some(name) = &options.new_name else {
         return Ok(());
     };

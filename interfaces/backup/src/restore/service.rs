@@ -63,6 +63,9 @@ impl Restore {
             (Some(seed), Some(own)) if seed[..] != own.value[..] => note(format!(
                 "S3 keys are not restored, because the cluster has made its own: {NEW_KEYS}"
             )),
+            (None, Some(_)) if service.has_s3_keys && self.options.only_tokens => note(format!(
+                "S3 keys work only if the cluster still has the secret that made them. If not, {NEW_KEYS}"
+            )),
             (None, _) if service.has_s3_keys => note(format!(
                 "S3 keys are not restored, because only an encrypted backup has their secret: {NEW_KEYS}"
             )),
@@ -93,9 +96,13 @@ impl Restore {
             }
         }
         for &setting in ClusterSetting::ALL {
-            let Some(value) = self.service.settings.get(setting) else {
-                continue;
-            };
+            self.restore_setting(setting).await?;
+        }
+        Ok(())
+    }
+
+    pub(super) async fn restore_setting(&self, setting: ClusterSetting) -> Result<(), Error> {
+        if let Some(value) = self.service.settings.get(setting) {
             let change = SettingChange::new(setting, Some(value.to_owned()));
             match retry(|| self.client.change_setting(&change, RETRY_TIMEOUT)).await {
                 Err(error) if error.is_transient() => return Err(error.into()),

@@ -6,7 +6,7 @@ use dunlin_protocol::{KeyspaceId, Millis, Stamp};
 use futures_util::StreamExt;
 
 use super::RestoreOptions;
-use crate::catalog::{Catalog, manifests};
+use crate::catalog::{Catalog, ranked};
 use crate::error::Error;
 use crate::format::{Choice, Manifest, RunName, Saved};
 use crate::moment::{Moment, utc};
@@ -23,6 +23,7 @@ pub(super) struct Source {
     pub(super) saved: Saved,
     pub(super) skipped_by: Option<Stamp>,
     pub(super) precedes_hold: bool,
+    pub(super) is_unconfirmed: bool,
     pub(super) cors: Option<serde_bytes::ByteBuf>,
 }
 
@@ -43,6 +44,7 @@ impl Source {
             saved: saved.clone(),
             skipped_by: None,
             precedes_hold: manifest.precedes_hold,
+            is_unconfirmed: manifest.is_unconfirmed(),
             cors: manifest.cors.get(&saved.id).cloned(),
         }
     }
@@ -85,7 +87,7 @@ impl Sources {
             runs = Catalog(runs).heads();
         }
         let (mut seen, mut ids, mut skipped) = (BTreeSet::new(), BTreeSet::new(), Vec::new());
-        let mut read = manifests(store, runs);
+        let mut read = ranked(store, runs);
         while let Some((run, manifest)) = read.next().await {
             let Some(manifest) = manifest? else {
                 continue;
@@ -144,7 +146,7 @@ impl Sources {
         is_all: bool,
         progress: &Progress,
     ) -> Result<(), Error> {
-        let mut read = manifests(store, runs);
+        let mut read = ranked(store, runs);
         while !skipped.is_empty()
             && let Some((run, manifest)) = read.next().await
         {
@@ -184,8 +186,12 @@ impl Sources {
     }
 }
 
-/// Returns the runs that may be used, the best one first.
-fn runs_at(catalog: &Catalog, at: Option<Moment>, now: Millis) -> Result<Vec<RunName>, Error> {
+/// Returns the runs that may be used, the newest first.
+pub(super) fn runs_at(
+    catalog: &Catalog,
+    at: Option<Moment>,
+    now: Millis,
+) -> Result<Vec<RunName>, Error> {
     let all = catalog.0.iter().copied();
     let until = match at {
         None => Millis(u64::MAX),

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use dunlin_client::{Stamp, Status};
-use dunlin_protocol::Tokens;
+use dunlin_protocol::{ClusterSetting, Tokens};
 
 use super::load::Load;
 use super::wave::waves;
@@ -24,6 +24,10 @@ impl Restore {
     /// Fails if the backup is damaged, or if the cluster cannot take a write for a minute. A
     /// keyspace that is not whole keeps its temporary name.
     pub async fn run(self) -> Result<Counts, Error> {
+        if self.options.only_tokens {
+            Box::pin(self.restore_service()).await?;
+            return self.restore_tokens().await.map(|()| Counts::default());
+        }
         let runs: BTreeSet<_> = self.keyspaces.iter().map(|it| it.run_name).collect();
         let sources: Vec<_> = runs.iter().map(Name::path).collect();
         let layers = self.keyspaces.iter().flat_map(|it| it.layers.clone());
@@ -76,6 +80,10 @@ impl Restore {
         }
         // The journal names each keyspace before it exists, so that no crash leaves it unnoticed.
         journal::claim(client, &self.keyspaces).await?;
+        // Stored values may exceed the limit, so a lower one is set only after them.
+        if self.service.settings.max_value_bytes() > Some(client.max_value_len()) {
+            Box::pin(self.restore_setting(ClusterSetting::MaxValueBytes)).await?;
+        }
         let open = Vec::from_iter(self.keyspaces.iter().filter(|it| it.start != Start::Done));
         self.progress.begin(open.len() as u64 * Load::STEPS);
         let throttle = Arc::new(Throttle::new(self.options.bytes_per_second));

@@ -14,6 +14,7 @@ mod promise;
 mod pruning;
 mod restoring;
 mod restraint;
+mod retention;
 mod rollbacks;
 mod service;
 

@@ -56,8 +56,9 @@ fn runs_of_an_earlier_choice_of_keyspaces_age_out_unless_they_are_the_last_copy(
                 .await?;
         }
         client.drop_keyspace("archived").await?;
-        net.sleep(30 * SECOND).await;
         let last = shelf.save(&client).await?;
+        net.sleep(30 * SECOND).await;
+        shelf.save(&client).await?;
         let (mut retention, progress) = (Retention::default(), Progress::default());
         (retention.last, retention.within) = (0, 20 * SECOND);
         assert_eq!(prune(&shelf.store, &retention, &progress).await?.runs, 2);

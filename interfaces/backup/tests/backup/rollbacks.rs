@@ -7,7 +7,7 @@ use crate::interruptions::interrupt;
 use crate::{SECOND, Shelf, cluster, connect, contents, fill};
 
 /// Restarts the only node with these files.
-async fn roll_back(net: &Net, files: &[(String, Vec<u8>)]) {
+pub(crate) async fn roll_back(net: &Net, files: &[(String, Vec<u8>)]) {
     net.crash(1);
     net.sleep(SECOND / 10).await;
     net.replace_files(1, files);

@@ -3,13 +3,14 @@
 use std::sync::{Arc, Mutex};
 
 use dunlin_backup::{Error, Identity};
-use dunlin_client::Millis;
+use dunlin_client::{Client, Millis, Status};
 use dunlin_protocol::message::SettingChange;
 use dunlin_protocol::system::{CORS, S3_SEED};
 use dunlin_protocol::{ClusterSetting, Rights, Tokens};
-use dunlin_sim::Cluster;
+use dunlin_sim::{Cluster, Result};
 
-use crate::{SECOND, Shelf, cluster, connect, contents, fill};
+use crate::interruptions::interrupt;
+use crate::{SECOND, Shelf, cluster, connect, contents, default_as, fill};
 
 #[test]
 fn a_second_bootstrap_is_another_cluster_and_gets_the_service() {
@@ -55,4 +56,78 @@ fn a_second_bootstrap_is_another_cluster_and_gets_the_service() {
             Ok(())
         });
     }
+}
+
+async fn limit_values(client: &Client, size: &str) -> Result {
+    let change = SettingChange::new(ClusterSetting::MaxValueBytes, Some(size.to_owned()));
+    Ok(client.change_setting(&change, 10 * SECOND).await?)
+}
+
+#[test]
+fn the_limit_of_values_is_raised_before_the_keys_and_lowered_after_them() {
+    for (size, bytes) in [("4GiB", 4 << 30), ("1MiB", 1 << 20)] {
+        let shelf = Shelf::new();
+        cluster(1).run(async |net| {
+            let client = net.client().await?;
+            fill(&client, 0..50, "old").await?;
+            client.put("large", vec![0; (1 << 20) + 1]).await?;
+            limit_values(&client, size).await?;
+            Ok(shelf.save(&client).await.map(drop)?)
+        });
+        Cluster::new(1).seeds(1..2).run(async |net| {
+            let client = net.client().await?;
+            let before = client.max_value_len();
+            let plan = shelf.plan(&client, |it| it.bytes_per_second = 200).await?;
+            interrupt(&net, plan.progress(), 1, plan.run()).await;
+            assert_eq!(client.max_value_len(), before.max(bytes));
+            shelf.plan(&client, |_| ()).await?.run().await?;
+            assert_eq!(client.max_value_len(), bytes);
+            Ok(())
+        });
+    }
+}
+
+#[test]
+fn a_value_above_the_limit_fails_a_restore_with_the_remedy() {
+    cluster(1).run(async |net| {
+        let (client, shelf) = (net.client().await?, Shelf::new());
+        client.put("large", vec![0; (1 << 20) + 1]).await?;
+        limit_values(&client, "1MiB").await?;
+        let run = shelf.save(&client).await?;
+        let error = shelf.restore_as(&client, &run, "copy").await.unwrap_err();
+        assert_eq!(error.status(), Status::ValueTooLarge);
+        let remedy = "dunlin cluster set values.max_bytes 1048577";
+        assert!(error.to_string().contains(remedy), "{error}");
+        limit_values(&client, "1048577").await?;
+        assert_eq!(shelf.restore_as(&client, &run, "copy").await?.keys, 1);
+        Ok(())
+    });
+}
+
+#[test]
+fn the_same_cluster_gets_lost_tokens_back_only_on_request() {
+    cluster(1).run(async |net| {
+        let (client, shelf) = (connect(&net).await?, Shelf::new());
+        let (system, mut tokens) = (client.in_keyspace("system"), Tokens::default());
+        tokens.create("app", [9; 32], Rights::default(), Millis(1), Millis::NONE)?;
+        system.put(Tokens::KEY, tokens.to_bytes()?).await?;
+        fill(&client, 0..3, "old").await?;
+        let run = shelf.save(&client).await?;
+        system.delete(Tokens::KEY).await?;
+
+        let plan = shelf.plan(&client, |it| default_as(it, "copy")).await?;
+        let notes = plan.progress().take_notes().concat();
+        assert!(
+            notes.contains(&format!("--only-tokens --at {}", run.id)),
+            "{notes}"
+        );
+        assert_eq!(plan.tokens().count(), 0);
+
+        let plan = shelf.plan(&client, |it| it.only_tokens = true).await?;
+        assert!(plan.tokens().eq(["app"]) && plan.keyspaces().is_empty());
+        plan.run().await?;
+        let record = system.get(Tokens::KEY).await?.ok_or("it is missing")?;
+        assert_eq!(record.value, tokens.to_bytes()?);
+        Ok(())
+    });
 }

@@ -47,6 +47,10 @@ pub(crate) struct RawRestore {
     /// Restore only keys with this prefix
     #[arg(long, value_name = "TEXT")]
     prefix: Option<OsString>,
+    /// Restore no keyspace, only the tokens and S3 keys that the cluster lacks, as after `dunlin
+    /// recover`. This includes tokens that were revoked since the run
+    #[arg(long, conflicts_with_all = ["new_name", "prefix", "rate"])]
+    only_tokens: bool,
     /// Maximum write throughput, in bytes per second [default: no limit]
     #[arg(long, value_name = "BYTES")]
     rate: Option<u64>,
@@ -75,6 +79,7 @@ impl Restore {
         let at = raw.moment.map(|text| text.parse()).transpose();
         options.at = at.map_err(|error| Failure::usage(format!("--at {error}")))?;
         options.prefix = raw.prefix.unwrap_or_default().into_vec().into();
+        options.only_tokens = raw.only_tokens;
         options.bytes_per_second = raw.rate.unwrap_or_default();
         Ok(Self {
             source: raw.target.try_into()?,
@@ -96,7 +101,11 @@ pub(crate) async fn run(
         let planning = dunlin_backup::Restore::plan(client, &store, task.options.clone());
         let restore = Box::pin(planning).await?;
         describe(&restore, &task.options.prefix);
-        let count = counted(restore.keyspaces().len() as u64, "keyspace");
+        let count = if task.options.only_tokens {
+            counted(restore.tokens().count() as u64, "token")
+        } else {
+            counted(restore.keyspaces().len() as u64, "keyspace")
+        };
         output.add(
             "keyspaces",
             restore.keyspaces().iter().map(object).collect(),
@@ -170,7 +179,9 @@ fn describe(restore: &dunlin_backup::Restore, prefix: &[u8]) {
             say(&format!("  {change}"));
         }
     }
-    say("Leaves out locks: all values with the attribute `lock-holder`");
+    if !restore.keyspaces().is_empty() {
+        say("Leaves out locks: all values with the attribute `lock-holder`");
+    }
     for (name, rights) in restore.token_rights() {
         let rights = rights
             .iter()
