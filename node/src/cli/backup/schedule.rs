@@ -33,8 +33,11 @@ const PERIODS: [Duration; 2] = [Duration::from_secs(10), Duration::from_secs(86_
 /// mounted on all hosts, and be writable for the service. The cluster stores the AWS_* variables
 /// and the identity, where only nodes and cluster admins can read them.
 ///
-/// The command waits for the first run. Run it again to change the schedule of a target. Without a
-/// target, it lists the schedules.
+/// The command waits for the first run. Without a target, it lists the schedules.
+///
+/// Run it again to change a schedule. Options that you leave out keep their values, but credentials
+/// and the identity are always needed. 0 turns a --keep option off, and --replace resets any
+/// option.
 #[derive(clap::Args, Debug)]
 #[command(mut_arg("target", |it| it.required(false)))]
 #[command(after_help = "\
@@ -57,12 +60,15 @@ pub(super) struct RawSchedule {
     /// Maximum read throughput, in bytes per second, or 0 for no limit [default: 64MiB]
     #[arg(long, value_name = "BYTES", requires = "target")]
     rate: Option<u64>,
+    /// Reset the options that are not given, instead of keeping those of the present schedule
+    #[arg(long, requires = "target")]
+    replace: bool,
     /// Return without waiting for the first run
     #[arg(long, requires = "target")]
     no_wait: bool,
     /// Remove the target's schedule. Its runs stay
     #[arg(long, requires = "target")]
-    #[arg(conflicts_with_all = ["every", "rule", "hold_transactions", "rate", "no_wait"])]
+    #[arg(conflicts_with_all = ["every", "rule", "hold_transactions", "rate", "replace", "no_wait"])]
     off: bool,
 }
 
@@ -70,10 +76,47 @@ pub(super) struct RawSchedule {
 pub(super) enum Task {
     List,
     Off(String),
-    /// With whether to wait for the first run.
-    Set(Place, Box<Schedule>, bool),
+    Set(Place, Box<Change>),
     /// The work of a node.
     Run(NodeId),
+}
+
+/// The options that were given for a schedule.
+#[derive(Debug)]
+pub(super) struct Change {
+    /// Has the credentials, `--keyspace`, `--hold-transactions` and `--rate`.
+    given: Schedule,
+    period: Option<Duration>,
+    keep: RawKeep,
+    replaces: bool,
+    /// Whether to wait for the first run.
+    waits: bool,
+}
+
+impl Change {
+    /// Returns the schedule that follows the present one.
+    fn apply(&self, present: Option<&Schedule>) -> Result<Schedule, Failure> {
+        let (mut schedule, mut fresh) = (self.given.clone(), Schedule::default());
+        fresh.period = Duration::from_secs(3_600);
+        let present = match present.filter(|_| !self.replaces) {
+            Some(present) => present,
+            None if self.keep.is_given() => &fresh,
+            None => {
+                return Err(Failure::usage(
+                    "say which runs to keep, for example with `--keep 1d --keep-daily 30`. All others in the target are pruned",
+                ));
+            }
+        };
+        let keep = self.keep.over(present.keep, present.keep_counts)?;
+        (schedule.keep, schedule.keep_counts) = (keep.within, (keep.last, keep.hourly, keep.daily));
+        schedule.period = self.period.unwrap_or(present.period);
+        schedule.rate = schedule.rate.or(present.rate);
+        schedule.holds_transactions |= present.holds_transactions;
+        if schedule.keyspaces.is_empty() {
+            schedule.keyspaces.clone_from(&present.keyspaces);
+        }
+        Ok(schedule)
+    }
 }
 
 impl RawSchedule {
@@ -88,22 +131,24 @@ impl RawSchedule {
         if self.off {
             return Ok(Task::Off(place.target.absolute()?));
         }
-        if !self.keep.is_given() {
-            return Err(Failure::usage(
-                "say which runs to keep, for example with `--keep 1d --keep-daily 30`. All others in the target are pruned",
-            ));
-        }
-        let (mut schedule, keep) = (Schedule::default(), self.keep.check()?);
-        schedule.period = duration("--every", self.every.as_deref().unwrap_or("1h"))?;
-        if !(PERIODS[0]..=PERIODS[1]).contains(&schedule.period) {
+        self.keep.within()?;
+        let period = self.every.map(|it| duration("--every", &it)).transpose()?;
+        if period.is_some_and(|it| !(PERIODS[0]..=PERIODS[1]).contains(&it)) {
             return Err(Failure::usage("--every must be from 10s to 1d"));
         }
-        (schedule.keyspaces, schedule.rate) = (keyspaces, self.rate);
-        (schedule.keep, schedule.keep_counts) = (keep.within, (keep.last, keep.hourly, keep.daily));
-        (schedule.holds_transactions, schedule.identity) =
+        let mut given = Schedule::default();
+        (given.keyspaces, given.rate) = (keyspaces, self.rate);
+        (given.holds_transactions, given.identity) =
             (self.hold_transactions, place.identity_file());
-        place.target.lend_to(&mut schedule)?;
-        Ok(Task::Set(place, schedule.into(), !self.no_wait))
+        place.target.lend_to(&mut given)?;
+        let change = Change {
+            given,
+            period,
+            keep: self.keep,
+            replaces: self.replace,
+            waits: !self.no_wait,
+        };
+        Ok(Task::Set(place, change.into()))
     }
 }
 
@@ -133,8 +178,8 @@ pub(super) async fn run(common: &Common, task: Task, output: &mut Output) -> Res
             }
             output.result(&format!("{target} gets no more backups"), [("target", target.into())])
         }
-        Task::Set(place, schedule, waits) => {
-            let set = Box::pin(set(client, &place, *schedule, waits, output));
+        Task::Set(place, change) => {
+            let set = Box::pin(set(client, &place, &change, output));
             tokio::select! {
                 biased;
                 set = set => set,
@@ -160,8 +205,7 @@ pub(super) async fn run(common: &Common, task: Task, output: &mut Output) -> Res
 async fn set(
     client: &Client,
     place: &Place,
-    mut schedule: Schedule,
-    waits: bool,
+    change: &Change,
     output: &mut Output,
 ) -> Result<(), Failure> {
     let (target, topology) = (place.target.absolute()?, client.refresh_topology().await?);
@@ -170,7 +214,7 @@ async fn set(
         return Err(Failure::new(Status::VersionMismatch, message));
     }
     let is_known = |name: &&String| *name != "system" && topology.keyspace_named(name).is_some();
-    if let Some(name) = schedule.keyspaces.iter().find(|it| !is_known(it)) {
+    if let Some(name) = change.given.keyspaces.iter().find(|it| !is_known(it)) {
         return Err(Failure::new(
             Status::UnknownKeyspace,
             format!("there is no keyspace `{name}` to back up"),
@@ -178,6 +222,7 @@ async fn set(
     }
     // This fails without the rights, before the target is touched.
     let all = schedules(client, Level::Quorum).await?.by_target;
+    let mut schedule = change.apply(all.get(&target))?;
     if all.get(&target).is_some_and(|it| it.identity.is_some()) && schedule.identity.is_none() {
         return Err(Failure::usage(format!(
             "the backups to {target} are encrypted: pass --identity, or first remove the schedule with --off"
@@ -248,13 +293,17 @@ async fn set(
             "note: runs that are over 3 hours apart reread all keys, unless each keyspace has a longer --keep-deleted",
         );
     }
+    say(&format!(
+        "the schedule has these options: {}",
+        options(&schedule)
+    ));
     let mut line = format!(
         "{target} gets a backup every {}, from {}",
         every(&schedule),
         counted(able.len() as u64, "node")
     );
     let mut shown = checked;
-    if waits {
+    if change.waits {
         say("waiting for the first run, which continues if you press Ctrl-C");
         shown = await_schedule(client, &target, &schedule, |it| it.last.is_some()).await?;
         if shown.complete.is_none() {
@@ -315,12 +364,7 @@ async fn list(client: &Client, output: &mut Output) -> Result<(), Failure> {
         );
     }
     let row = |(target, it): (&String, &Schedule)| {
-        let (last, hourly, daily) = it.keep_counts;
-        let counts = [(last, "last"), (hourly, "hourly"), (daily, "daily")];
-        let counts = counts
-            .into_iter()
-            .filter(|it| it.0 > 0)
-            .map(|(count, kind)| format!("{count} {kind}"));
+        let counts = keep_counts(it).map(|(count, kind)| format!("{count} {kind}"));
         let within = (!it.keep.is_zero()).then(|| format_duration(it.keep));
         [
             target.clone(),
@@ -349,6 +393,29 @@ async fn list(client: &Client, output: &mut Output) -> Result<(), Failure> {
     output.table(head, &Vec::from_iter(all.iter().map(row)))?;
     all.iter()
         .try_for_each(|(target, it)| problems(target, it, now).try_for_each(|it| output.line(it)))
+}
+
+/// Returns the counting rules that are on, with their names.
+fn keep_counts(schedule: &Schedule) -> impl Iterator<Item = (usize, &'static str)> {
+    let (last, hourly, daily) = schedule.keep_counts;
+    let counts = [(last, "last"), (hourly, "hourly"), (daily, "daily")];
+    counts.into_iter().filter(|it| it.0 > 0)
+}
+
+/// Returns the options that give this schedule.
+fn options(it: &Schedule) -> String {
+    let mut all = vec![format!("--every {}", every(it))];
+    all.extend((!it.keep.is_zero()).then(|| format!("--keep {}", format_duration(it.keep))));
+    all.extend(keep_counts(it).map(|(count, kind)| format!("--keep-{kind} {count}")));
+    all.extend(
+        (!it.keyspaces.is_empty()).then(|| format!("--keyspace {}", it.keyspaces.join(","))),
+    );
+    all.extend(
+        it.holds_transactions
+            .then(|| "--hold-transactions".to_owned()),
+    );
+    all.extend(it.rate.map(|rate| format!("--rate {rate}")));
+    all.join(" ")
 }
 
 fn every(schedule: &Schedule) -> String {
@@ -384,6 +451,8 @@ pub(crate) fn to_json(target: &str, schedule: &Schedule, now: Millis) -> Value {
         "keep_last": schedule.keep_counts.0,
         "keep_hourly": schedule.keep_counts.1,
         "keep_daily": schedule.keep_counts.2,
+        "hold_transactions": schedule.holds_transactions,
+        "rate": schedule.rate,
         "encrypted": schedule.identity.is_some(),
         "nodes": Vec::from_iter(able.map(|(node, _)| node)),
         "running_on": schedule.runner(now),

@@ -1,5 +1,7 @@
 //! `dunlin backup list`, `verify` and `prune`, which need no cluster.
 
+use std::time::Duration;
+
 use dunlin_backup::{Damage, Error, Listing, Progress, Retention, Run, utc};
 use dunlin_membership::abridge;
 use dunlin_protocol::Status;
@@ -63,7 +65,7 @@ pub(super) struct RawPrune {
 #[derive(clap::Args, Debug)]
 #[group(id = "rule", multiple = true)]
 pub(super) struct RawKeep {
-    /// Keep all runs within this period, such as 12h or 7d
+    /// Keep all runs within this period, such as 12h or 7d, and the last one before it
     #[arg(long, value_name = "TIME")]
     keep: Option<String>,
     /// Keep this many of the newest runs
@@ -95,7 +97,7 @@ impl RawVerify {
 
 impl RawPrune {
     pub(super) fn check(self) -> Result<(RawTarget, Task), Failure> {
-        let mut retention = self.keep.check()?;
+        let mut retention = self.keep.over(Duration::ZERO, (0, 0, 0))?;
         retention.now = Some(dunlin_node::system_time());
         retention.is_dry_run = self.dry_run;
         Ok((self.target, Task::Prune(retention)))
@@ -112,15 +114,22 @@ impl RawKeep {
                 .is_some()
     }
 
-    pub(super) fn check(self) -> Result<Retention, Failure> {
+    pub(super) fn within(&self) -> Result<Option<Duration>, Failure> {
+        let time = self.keep.as_deref().map(parse_duration_or_zero).transpose();
+        time.map_err(|error| Failure::usage(format!("--keep {error}")))
+    }
+
+    /// Returns the rules, with these values for the options that are not given.
+    pub(super) fn over(
+        &self,
+        within: Duration,
+        (last, hourly, daily): (usize, usize, usize),
+    ) -> Result<Retention, Failure> {
         let mut retention = Retention::default();
-        if let Some(time) = &self.keep {
-            let wrong = |error| Failure::usage(format!("--keep {error}"));
-            retention.within = parse_duration_or_zero(time).map_err(wrong)?;
-        }
-        retention.last = self.keep_last.unwrap_or_default();
-        retention.hourly = self.keep_hourly.unwrap_or_default();
-        retention.daily = self.keep_daily.unwrap_or_default();
+        retention.within = self.within()?.unwrap_or(within);
+        retention.last = self.keep_last.unwrap_or(last);
+        retention.hourly = self.keep_hourly.unwrap_or(hourly);
+        retention.daily = self.keep_daily.unwrap_or(daily);
         retention.check()?;
         Ok(retention)
     }

@@ -9,6 +9,29 @@ use crate::program::Home;
 use crate::program::settings::until;
 
 #[test]
+fn changing_a_schedule_keeps_the_options_that_are_not_given() {
+    let home = Home::new();
+    let dev = home.dev(1);
+    let check = |options: &str, expected: &str| {
+        let line = format!("backup schedule saved --no-wait {options}");
+        let err = home.dunlin(&line).expect(0).err;
+        assert!(err.contains(&format!("options: {expected}\n")), "{err}");
+    };
+    let rest = "--keyspace default --hold-transactions --rate 9000000";
+    let all = format!("--every 10m --keep 1h --keep-last 30 {rest}");
+    check(&all, &all);
+    check("--keep 2h", &all.replace("1h", "2h"));
+    check("--keep-last 0", &format!("--every 10m --keep 2h {rest}"));
+    home.dunlin("backup schedule saved --keep 0").expect(2);
+    home.dunlin("backup schedule saved --replace").expect(2);
+    let listed = home.dunlin("backup schedule --json").expect(0).json();
+    assert_eq!(listed["schedules"][0]["every_millis"], 600_000);
+    assert_eq!(listed["schedules"][0]["hold_transactions"], true);
+    check("--replace --keep-daily 3", "--every 1h --keep-daily 3");
+    dev.stop();
+}
+
+#[test]
 #[ignore = "long"]
 fn scheduled_backups_are_pruned_and_outlive_the_node_that_makes_them() {
     let home = Home::new();
