@@ -76,7 +76,14 @@ impl Read {
             Answer::Refused { .. } | Answer::NotSent | Answer::Lost => {}
         }
         remove(&mut self.outstanding, replica);
-        let verdict = judge(&self.views, self.candidates.target()).filter(|it| {
+        let is_full = matches!(
+            state.failure,
+            Failure::Refused {
+                status: Status::DiskFull,
+                ..
+            }
+        );
+        let verdict = judge(&self.views, self.candidates.target(), is_full).filter(|it| {
             self.candidates.is_met() && (it.record.content.is_some() || !self.want_value)
         });
         match verdict {
@@ -100,7 +107,7 @@ impl Read {
     }
 }
 
-fn judge(views: &[(usize, View)], target: &Target) -> Option<Verdict> {
+fn judge(views: &[(usize, View)], target: &Target, is_full: bool) -> Option<Verdict> {
     let mut rest = views.to_vec();
     while has_all_acknowledged(&rest, target) {
         let (shown, fast) = without_unchosen_fast(&rest, target);
@@ -116,7 +123,7 @@ fn judge(views: &[(usize, View)], target: &Target) -> Option<Verdict> {
             plain.retain(|(_, it)| it.ballot.is_zero() && !(is_collected && it.is_serial()));
             plain.iter_mut().for_each(|(_, it)| it.pending = None);
             // A proposer may have found the value alive, so its expiry needs a decision (2.3).
-            let mut verdict = judge_plain(plain, target)?;
+            let mut verdict = judge_plain(plain, target, is_full)?;
             if verdict.record.head.expires_at.is_some() {
                 verdict.ballot = views.iter().map(|(_, it)| it.promised).max()?;
             }
@@ -161,7 +168,7 @@ fn without_unchosen_fast(
 }
 
 /// Finds the newest plain record that a quorum holds or has overwritten.
-fn judge_plain(mut rest: Vec<(usize, View)>, target: &Target) -> Option<Verdict> {
+fn judge_plain(mut rest: Vec<(usize, View)>, target: &Target, is_full: bool) -> Option<Verdict> {
     let shown: ReplicaSet = rest.iter().map(|(replica, _)| *replica).collect();
     let mut reached = ReplicaSet::EMPTY;
     while has_all_acknowledged(&rest, target) {
@@ -174,8 +181,7 @@ fn judge_plain(mut rest: Vec<(usize, View)>, target: &Target) -> Option<Verdict>
                 is_exact: target.quorums.is_quorum(top.holders),
             });
         }
-        if needs_more_than_a_quorum(target) && !target.is_met(shown.without(reached)) {
-            // The newer record may be a write below a quorum that this level must see.
+        if !may_pass_over(shown.without(reached), target, is_full) {
             return None;
         }
         rest.retain(|(replica, _)| !top.holders.contains(*replica));
@@ -183,10 +189,28 @@ fn judge_plain(mut rest: Vec<(usize, View)>, target: &Target) -> Option<Verdict>
     None
 }
 
-fn needs_more_than_a_quorum(target: &Target) -> bool {
-    match target.level {
+/// N4: whether the read may answer from `rest`, although the other replicas have a newer record. A
+/// level above a quorum overlaps writes below one.
+fn may_pass_over(rest: ReplicaSet, target: &Target, is_full: bool) -> bool {
+    let exceeds_quorum = match target.level {
         Level::Count(count) => usize::from(count.get()) > target.replicas / 2 + 1,
         level => level == Level::All,
+    };
+    if !exceeds_quorum {
+        true
+    } else if is_full {
+        // Reads keep working on full disks, unless a region may have acknowledged the record.
+        let mut regions = target
+            .quorums
+            .all()
+            .iter()
+            .map(|it| target.quorums.region_of(it));
+        regions.all(|region| {
+            let (need, have) = target.quorums.count_in(region, region.without(rest));
+            have < need
+        })
+    } else {
+        target.is_met(rest)
     }
 }
 

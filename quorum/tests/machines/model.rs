@@ -12,7 +12,7 @@ use dunlin_quorum::{Read, ReadEffect, ReadEnding, Target, Write, WriteEffect, Wr
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
-use crate::cluster::{Cluster, DISK_FULL, SPECULATE_AFTER, TIMEOUT, of, record};
+use crate::cluster::{Cluster, SPECULATE_AFTER, TIMEOUT, of, record};
 use crate::proposer::Proposer;
 
 /// From this seed on, disks fill up and get space again.
@@ -101,8 +101,8 @@ impl<'a> Model<'a> {
     fn new(seed: u64, counts: &'a mut Counts) -> Self {
         let random = StdRng::seed_from_u64(seed);
         let quorums = match seed % 3 {
-            0 if seed >= 2 * FULL_FROM => Quorums::majority(2),
-            1 if seed >= 2 * FULL_FROM => Quorums::majority(4),
+            0 if seed / FULL_FROM == 2 => Quorums::majority(2),
+            1 if seed / FULL_FROM == 2 => Quorums::majority(4),
             0 => Quorums::majority(3),
             1 => Quorums::majority(5),
             _ => Quorums::joint(of(&[0, 1, 2]), 3, of(&[1, 2, 3])),
@@ -134,6 +134,11 @@ impl<'a> Model<'a> {
     /// Whether the key stays plain in this run.
     fn is_plain(&self) -> bool {
         self.seed % 4 == 3
+    }
+
+    /// Why a replica that is `full` stores nothing in this run.
+    fn refusal(&self) -> Status {
+        [Status::DiskFull, Status::MissingChunks][usize::from(self.seed >= 3 * FULL_FROM)]
     }
 
     fn replicas(&self) -> usize {
@@ -192,7 +197,7 @@ impl<'a> Model<'a> {
                 let want_value = choice % 4 > 0;
                 let mut read = Read::new(target, &order, want_value, SPECULATE_AFTER);
                 if !self.full.is_empty() && target.is_quorum() && self.chance(50) {
-                    read.start_read_only(Status::DiskFull)
+                    read.start_read_only(self.refusal())
                 } else {
                     read.start(Tick(self.now))
                 }
@@ -307,7 +312,8 @@ impl<'a> Model<'a> {
         match ending {
             ReadEnding::Found { record, ballot } => {
                 self.check_record(&record, ballot);
-                if level == Level::All && self.is_plain() {
+                let is_full = self.seed >= FULL_FROM && self.refusal() == Status::DiskFull;
+                if level == Level::All && self.is_plain() && !is_full {
                     let is_missed = |(at, stamp): &&_| *at < started && *stamp > record.head.stamp;
                     let missed = self.written_low.iter().find(is_missed);
                     assert_eq!(missed, None, "seed {}: a read at `all`", self.seed);
@@ -442,7 +448,12 @@ impl<'a> Model<'a> {
                     && self.full.contains(replica)
                     && self.cluster.needs_space(replica, &request)
                 {
-                    return self.post(flight, replica, Packet::Answer(DISK_FULL));
+                    let (status, seen) = (self.refusal(), Stamp::ZERO);
+                    return self.post(
+                        flight,
+                        replica,
+                        Packet::Answer(Answer::Refused { status, seen }),
+                    );
                 }
                 let reply = self.cluster.handle(replica, &request);
                 let answer = if faulty && self.chance(3) {
@@ -551,7 +562,7 @@ impl<'a> Model<'a> {
 #[ignore = "long"]
 fn quorum_reads_never_go_back_and_show_what_was_acknowledged() {
     let mut counts = Counts::default();
-    for seed in 0..3 * FULL_FROM {
+    for seed in 0..4 * FULL_FROM {
         Model::new(seed, &mut counts).run();
     }
     let Counts {
