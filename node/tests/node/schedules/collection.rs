@@ -102,6 +102,29 @@ fn collection_that_reaches_only_some_replicas_is_finished_later() {
 }
 
 #[test]
+fn replicas_that_hold_nothing_do_not_keep_the_collector_from_dropping() {
+    let mut net = forgetful();
+    write(&mut net, 0, delete("key", Level::All));
+    let first = net.replicas("key")[0];
+    // The others drop the key, but the collector does not hear of it.
+    net.hold(move |it| {
+        let is_drop = matches!(
+            it.body,
+            Body::Request(_, PeerRequest::Repair(RepairRequest::Drops(..)))
+        );
+        it.from == first && is_drop
+    });
+    while net.held.is_empty() {
+        rest(&mut net, 1);
+    }
+    rest(&mut net, 20);
+    net.let_go();
+    assert_eq!(holders(&net, "key"), 1);
+    rest(&mut net, GRACE / 2);
+    assert_eq!(holders(&net, "key"), 0);
+}
+
+#[test]
 fn write_that_was_stalled_is_refused_by_a_replica_whose_clock_fell_back() {
     let mut net = forgetful();
     net.hold(|it| it.to == 2 && matches!(it.register(), Some(RegisterRequest::Write { .. })));

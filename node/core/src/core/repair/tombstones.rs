@@ -92,6 +92,9 @@ struct Batch {
     open: usize,
     step: Step,
     is_overloaded: bool,
+    /// Whether a replica has not confirmed a Drop. It drops a key that it must read first only
+    /// after its answer, and catch-up could bring that key back before the next pass.
+    is_unconfirmed: bool,
     retries: u32,
 }
 
@@ -313,6 +316,7 @@ impl TombstoneCollector {
             open: 0,
             step: Step::Survey,
             is_overloaded: false,
+            is_unconfirmed: false,
             retries: 0,
         };
         let id = cx.dispatch.allocate(OWNER);
@@ -338,9 +342,12 @@ impl TombstoneCollector {
                     batch.step = Step::End;
                     batch.send_drops(id, |node| node == me, &mut self.requests, cx);
                 }
-                Step::End if batch.is_overloaded => {
-                    self.window = self.window.min(in_flight).div_ceil(2);
-                    (batch.step, batch.is_overloaded) = (Step::Survey, false);
+                Step::End if batch.is_overloaded || batch.is_unconfirmed && batch.retries < 2 => {
+                    if batch.is_overloaded {
+                        self.window = self.window.min(in_flight).div_ceil(2);
+                    }
+                    (batch.is_overloaded, batch.is_unconfirmed) = (false, false);
+                    batch.step = Step::Survey;
                     batch.retries += 1;
                     let at = cx.now.tick + BACKOFF * batch.retries;
                     return cx.dispatch.set_timer(at, id);
@@ -370,17 +377,22 @@ impl TombstoneCollector {
         batch.open -= 1;
         match (indexes, reply) {
             (Some(indexes), reply) => {
+                let is_own = node == cx.me;
                 let is_dropped = |at: usize| match &reply {
-                    Reply::Answer(Answer::Reply(RegisterReply::Dropped)) => true,
+                    // Another replica that refuses may hold nothing.
+                    Reply::Answer(Answer::Reply(it)) => {
+                        matches!(it, RegisterReply::Dropped) || !is_own
+                    }
                     Reply::Repair(RepairReply::Survey(it)) => it.get(at) == Some(&Survey::Absent),
                     _ => false,
                 };
                 for (at, index) in indexes.iter().enumerate() {
                     if !is_dropped(at) {
                         batch.drops.remove(index);
-                    } else if node == cx.me && batch.has_decisions {
+                        batch.is_unconfirmed |= !is_own && matches!(reply, Reply::Repair(_));
+                    } else if is_own && batch.has_decisions {
                         Mark::DecisionCollected.meet();
-                    } else if node == cx.me {
+                    } else if is_own {
                         Mark::KeyCollected.meet();
                         cx.counters.collected_keys += 1;
                     }

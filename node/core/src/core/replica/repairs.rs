@@ -13,7 +13,7 @@ use dunlin_storage::Position;
 use super::carry_out::{Stop, lost, other_number};
 use super::commits::NOBODY;
 use super::dropped::rounding;
-use super::listing::PAGE_KEYS;
+use super::listing::{PAGE_KEYS, key_in};
 use super::{Answered, Asker, Replica, Work, refuse};
 
 /// Tombstones that stay for longer than this stay for ever, and sums of times do not overflow.
@@ -140,8 +140,11 @@ impl Replica {
                         upto = upto.max(position);
                         Survey::Absent
                     }
-                    Ok(_) => Survey::Kept,
-                    // The key is dropped later, and the next pass finds that out.
+                    Ok(_) => match self.store.try_entry(key_in(asked.unit, key), None) {
+                        Ok(entry) if entry.register.is_absent() => Survey::Absent,
+                        _ => Survey::Kept,
+                    },
+                    // The key is dropped later, and the collector's next survey finds that out.
                     Err(Stop::Cold(work)) => self.defer(work).map(|()| Survey::Kept)?,
                     Err(refused) => return Err(refused),
                 },
