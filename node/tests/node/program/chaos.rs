@@ -41,6 +41,11 @@ fn a_node_that_joins_gets_faults_at_once_and_in_the_next_run() {
     dev.stop();
     let dev = start();
     check();
+    home.dunlin("chaos heal").expect(0);
+    home.dunlin("node leave 3 --yes").expect(0);
+    home.dunlin("chaos heal").expect(0);
+    let refusal = home.dunlin("chaos kill 3").expect(2).err;
+    assert!(!refusal.contains("heal"), "{refusal}");
     dev.stop();
 }
 

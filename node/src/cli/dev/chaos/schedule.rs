@@ -66,7 +66,7 @@ impl Schedule {
         call(Call::Flush).await;
         let (mut background, mut is_whole) = (Vec::new(), true);
         loop {
-            self.add_joined(supervisor).await;
+            self.follow_members(supervisor).await;
             let round = self.round();
             let [before, during, after] = round.phases;
             background = replace(background, round.background).await;
@@ -86,17 +86,12 @@ impl Schedule {
         }
     }
 
-    async fn add_joined(&mut self, supervisor: &Handle) {
+    /// Follows the nodes that have joined or left.
+    async fn follow_members(&mut self, supervisor: &Handle) {
         let cluster = supervisor.call(Call::Describe).await.unwrap_or_default();
-        let nodes = cluster.get("nodes").and_then(Value::as_array);
-        for node in nodes
-            .into_iter()
-            .flatten()
-            .filter(|it| !it["pid"].is_null())
-        {
-            if let (Some(id), Some(region)) = (node["node"].as_u64(), node["region"].as_str()) {
-                self.regions.insert(id, region.to_owned());
-            }
+        let read = |it: &Value| Some((it["node"].as_u64()?, it["region"].as_str()?.to_owned()));
+        if let Some(nodes) = cluster.get("nodes").and_then(Value::as_array) {
+            self.regions = nodes.iter().filter_map(read).collect();
         }
     }
 

@@ -72,6 +72,8 @@ pub(super) struct Supervisor<'a> {
     controls: BTreeMap<u64, Control>,
     /// The nodes that start again once no fault keeps them down.
     down: BTreeSet<u64>,
+    /// The nodes that have joined, and left again.
+    left: BTreeSet<u64>,
     recording: Option<Recording>,
     /// Whether the data outlives this run.
     pub(super) keeps_data: bool,
@@ -106,6 +108,7 @@ impl<'a> Supervisor<'a> {
             expiries: BTreeSet::new(),
             controls: BTreeMap::new(),
             down: BTreeSet::new(),
+            left: BTreeSet::new(),
             recording,
             keeps_data: false,
         };
@@ -172,7 +175,7 @@ impl<'a> Supervisor<'a> {
     async fn inject(&mut self, order: &Order) -> Reply {
         let regions = Regions::from_iter(self.nodes.iter().map(|it| (it.id, it.region.clone())));
         let mut others = self.layout.joined().unwrap_or_default();
-        others.retain(|it| !regions.contains_key(&it.id));
+        others.retain(|it| !regions.contains_key(&it.id) && !self.left.contains(&it.id));
         let advice = others.iter().map(|it| {
             format!(
                 ". Node {} has joined, and gets faults once `dunlin chaos heal` has started it: stop it first if it runs",
@@ -267,7 +270,9 @@ impl<'a> Supervisor<'a> {
         let mut joined = self.layout.joined()?;
         joined.retain(|node| {
             let is_free = |address| probe(Protocol::Udp, address).is_ok();
-            self.processes.id(node.id).is_none() && node.address.parse().is_ok_and(is_free)
+            !self.left.contains(&node.id)
+                && self.processes.id(node.id).is_none()
+                && node.address.parse().is_ok_and(is_free)
         });
         let founders = self.layout.founders as u64;
         (self.nodes).retain(|it| it.id <= founders || self.processes.id(it.id).is_some());
@@ -280,17 +285,23 @@ impl<'a> Supervisor<'a> {
     async fn learn_regions(&mut self) -> Result<(), Failure> {
         if self.nodes.len() > self.layout.founders {
             let client = connect(self.layout, Instant::now() + READY_TIME).await?;
-            for node in &mut self.nodes {
-                if let Some(member) = client.topology().member(NodeId(node.id)) {
-                    node.region.clone_from(&member.region);
+            for node in &mut self.nodes[self.layout.founders..] {
+                match client.topology().member(NodeId(node.id)) {
+                    Some(member) => node.region.clone_from(&member.region),
+                    None => drop(self.left.insert(node.id)),
                 }
             }
+            self.nodes.retain(|it| !self.left.contains(&it.id));
             client.close().await;
         }
         Ok(())
     }
 
     fn note_end(&mut self, ended: &Ended) {
+        if ended.node > self.layout.founders as u64 && ended.has_left() {
+            self.nodes.retain(|it| it.id != ended.node);
+            self.left.insert(ended.node);
+        }
         if !self.down.contains(&ended.node) && !ended.has_left() {
             ended.tell();
             if let Some(recording) = &self.recording {
