@@ -565,45 +565,22 @@ fn quorum_reads_never_go_back_and_show_what_was_acknowledged() {
     for seed in 0..4 * FULL_FROM {
         Model::new(seed, &mut counts).run();
     }
-    let Counts {
-        written,
-        written_low,
-        found,
-        found_low,
-        found_serial,
-        low_beside_pending,
-        ..
-    } = counts;
-    let Counts {
-        write_backs,
-        installs,
-        serial_writes,
-        untried,
-        serial_reads,
-        chosen,
-        timeouts,
-        failed,
-        ..
-    } = counts;
     for count in [
-        written,
-        written_low,
-        found,
-        found_low,
-        found_serial,
-        low_beside_pending,
-        write_backs,
-    ]
-    .into_iter()
-    .chain([
-        installs,
-        serial_writes,
-        untried,
-        serial_reads,
-        chosen,
-        timeouts,
-        failed,
-    ]) {
+        counts.written,
+        counts.written_low,
+        counts.found,
+        counts.found_low,
+        counts.found_serial,
+        counts.low_beside_pending,
+        counts.write_backs,
+        counts.installs,
+        counts.serial_writes,
+        counts.untried,
+        counts.serial_reads,
+        counts.chosen,
+        counts.timeouts,
+        counts.failed,
+    ] {
         assert!(count >= 100, "too little happened: {counts:?}");
     }
 }

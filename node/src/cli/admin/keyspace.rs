@@ -7,7 +7,6 @@ use dunlin_client::{
     Client, Consistency, KeyPrefix, KeyspaceSettings, KeyspaceStatus, Serial, Setting,
 };
 use dunlin_node::admin::Obstacles;
-use dunlin_node::config::ValuesSection;
 use dunlin_protocol::forms::parse_duration_or_zero;
 use dunlin_protocol::{Forbidden, NodeList, Right, Status, Topology};
 use serde_json::{Value, json};
@@ -272,7 +271,7 @@ pub(crate) async fn run(
                 say("warning: the new replicas replace `--survive region`. To keep it, name both");
             }
             rule::note_default_levels(client, &name);
-            warn_of_value_limit(client, plain);
+            rule::warn_of_value_limit(client, plain);
             if !regional.is_empty() || plain.iter().any(|it| matches!(it, Setting::Replicas(_))) {
                 rule::note_shortfalls(&client.topology(), &name);
             }
@@ -327,7 +326,7 @@ async fn create(
     let client = &client.in_keyspace(name).pinned();
     client.create_keyspace_with(name, settings).await?;
     rule::note_default_levels(client, name);
-    warn_of_value_limit(client, &settings.basic);
+    rule::warn_of_value_limit(client, &settings.basic);
     rule::note_shortfalls(&client.topology(), name);
     if rule::survives_region(&client.topology(), name) && !settings.extended.regions.survives_region
     {
@@ -339,15 +338,6 @@ async fn create(
     warn_of_shortage(client, name).await;
     let line = format!("created the keyspace `{name}`");
     output.result(&line, [("keyspace", name.into())])
-}
-
-/// A keyspace can only lower the limit of the nodes.
-fn warn_of_value_limit(client: &Client, settings: &[Setting]) {
-    let limit = client.cluster_settings().max_value_bytes();
-    let limit = limit.unwrap_or(ValuesSection::default().max_bytes);
-    if (settings.iter()).any(|it| matches!(it, Setting::MaxValueLen(bytes) if *bytes > limit)) {
-        say("warning: --max-value has no effect above values.max_bytes: see `dunlin cluster show`");
-    }
 }
 
 /// An outage of `system` must not block keyspace changes.

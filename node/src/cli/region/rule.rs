@@ -3,9 +3,10 @@
 use dunlin_client::{Client, Consistency, RegionSettings, Replication, Serial, Topology};
 use dunlin_membership::abridge;
 use dunlin_node::admin::regions::shortfalls;
-use dunlin_protocol::MAX_REPLICAS;
+use dunlin_node::config::ValuesSection;
 use dunlin_protocol::availability::level_warning;
 use dunlin_protocol::forms::{parse_integer, trim, unquote};
+use dunlin_protocol::{MAX_REPLICAS, Setting};
 
 use crate::cli::failure::Failure;
 use crate::cli::terminal::output::say;
@@ -109,6 +110,15 @@ pub(crate) fn check_keeps_home(
 pub(crate) fn note_shortfalls(topology: &Topology, name: &str) {
     for note in shortfalls(topology, topology.keyspace_named(name)) {
         say(&format!("warning: {note}"));
+    }
+}
+
+/// A keyspace can only lower the limit of the nodes.
+pub(crate) fn warn_of_value_limit(client: &Client, settings: &[Setting]) {
+    let limit = client.cluster_settings().max_value_bytes();
+    let limit = limit.unwrap_or(ValuesSection::default().max_bytes);
+    if (settings.iter()).any(|it| matches!(it, Setting::MaxValueLen(bytes) if *bytes > limit)) {
+        say("warning: --max-value has no effect above values.max_bytes: see `dunlin cluster show`");
     }
 }
 
