@@ -59,6 +59,26 @@ def test_a_lock_is_acquired_and_released_under_lost_replies(
     assert lock(other)
 
 
+def test_a_waiter_retries_an_unknown_outcome(db: Driver, other: Driver, proxy: Proxy) -> None:
+    def hide_the_outcome(request: Request) -> bytes | None:
+        if not request.is_write or len(proxy.writes) > 3:
+            return None
+        request.send_copy()
+        return problem(504, "OUTCOME_UNKNOWN", in_doubt=True)
+
+    proxy.intercept = hide_the_outcome
+    # Another holder would have to wait for the lease.
+    assert lock(db, lease=60_000, wait=10_000)
+    assert lock(other) is None
+
+
+def test_unknown_outcomes_end_with_the_wait(db: Driver, proxy: Proxy) -> None:
+    unknown = problem(504, "OUTCOME_UNKNOWN", in_doubt=True)
+    proxy.intercept = lambda it: unknown if it.is_write else None
+    assert db.ask("lock", name="job", lease=60_000, wait=300)["error"]["code"] == "OUTCOME_UNKNOWN"
+    assert len(proxy.writes) < 30
+
+
 def test_a_broken_lock_is_lost(db: Driver, other: Driver, keyspace: Keyspace) -> None:
     token = lock(db, lease=1500)
     keyspace.delete("lock:job")

@@ -1,6 +1,7 @@
 """A call stays with one keyspace while its name is given to another one."""
 
 import re
+import time
 from collections.abc import Callable, Iterator
 from typing import Any
 
@@ -10,7 +11,7 @@ from dunlin.testing import Cluster, Faults
 
 from driver import Driver, command
 from keyspace import Keyspace
-from proxy import Proxy, Request, response
+from proxy import Proxy, Request, problem, response
 from waiting import wait_until
 
 Swap = Callable[[Keyspace, Keyspace], None]
@@ -263,6 +264,116 @@ def test_a_batch_with_an_outdated_pin_follows_the_name(
     assert not codes(answer), answer
     assert answer["ok"][2]["ok"]["value"] == b"restored"
     assert (keyspace.contents(), restored.contents().keys()) == ({}, {b"a", b"b", b"c"})
+
+
+def feign_a_swap(db: Driver, proxy: Proxy, recalls: int, seconds: float) -> None:
+    """Refuses a batch, and answers some recalls. A real swap might outlast a short timeout."""
+    recalled: set[bytes] = set()
+
+    def intercept(request: Request) -> bytes | None:
+        if request.is_write and request is proxy.writes[0]:
+            return problem(404, "UNKNOWN_KEYSPACE", in_doubt=False, keyspace_changed=True)
+        if ":incr" not in request.target or (body := request.raw.split(b"\r\n")[-1]) in recalled:
+            return None
+        if len(recalled) >= recalls:
+            return problem(503, "OVERLOADED", in_doubt=False, retry="same")
+        recalled.add(body)
+        time.sleep(seconds)
+        return problem(409, "NOT_APPLIED", in_doubt=False, settled=True, retry="new")
+
+    db("get", key="k")
+    proxy.intercept = intercept
+
+
+def test_a_slow_recall_outlasts_the_timeout(db: Driver, keyspace: Keyspace, proxy: Proxy) -> None:
+    # Python recalls and repeats one write at a time.
+    count, requests = (25, 55) if db.language.name == "python" else (400, 450)
+    feign_a_swap(db, proxy, recalls=count, seconds=0.2)
+    started = time.monotonic()
+    answer = db.ask("batch", items=[incr(f"k{it}") for it in range(count)], timeout=4000)
+    assert not codes(answer), codes(answer)
+    assert time.monotonic() - started < 30
+    assert len(proxy.writes) < requests
+    assert [*keyspace.contents().values()] == [b"1"] * count
+
+
+def test_a_stalled_recall_ends_in_time(db: Driver, proxy: Proxy) -> None:
+    feign_a_swap(db, proxy, recalls=5, seconds=0)
+    started = time.monotonic()
+    answer = db.ask("batch", items=[incr(f"k{it}") for it in range(200)], timeout=1000)
+    assert time.monotonic() - started < 8
+    assert codes(answer) and "NOT_APPLIED" not in codes(answer)
+
+
+IN_DOUBT: dict[str, dict[str, Any]] = {
+    "incr": {"key": "a", "by": "1"},
+    "batch": {"items": [incr("b"), incr("a")]},
+    "update": {"key": "a", "value": "1"},
+    "update_many": {"items": [command("append", key="a", value="1")]},
+}
+
+
+def is_change(request: Request) -> bool:
+    """`update_many` also reads with a `POST`."""
+    return request.is_write and b'"get"' not in request.raw
+
+
+@pytest.mark.parametrize("op", IN_DOUBT)
+@pytest.mark.parametrize("is_applied", [True, False], ids=["applied", "lost"])
+def test_a_write_is_settled_after_a_swap(
+    db: Driver,
+    swap: Swap,
+    keyspace: Keyspace,
+    restored: Keyspace,
+    proxy: Proxy,
+    op: str,
+    is_applied: bool,
+) -> None:
+    def lose(request: Request) -> bytes | None:
+        if is_change(request) and is_applied:
+            request.send_copy()
+        return response(502) if is_change(request) else None
+
+    db("get", key="k")
+    proxy.intercept = lose
+    assert codes(db.ask(op, **IN_DOUBT[op], timeout=700)) & {*db.language.in_doubt_codes}
+    proxy.intercept = lambda _: None
+    swap(keyspace, restored)
+    # This makes the front ends learn of the rename.
+    for url in proxy.urls:
+        httpx.get(f"{url}/v1/kv/{restored.name}", trust_env=False)
+    answer = db.ask("settle")
+    assert restored.contents() == {}
+    assert keyspace.contents().get(b"a") == (b"1" if is_applied else None)
+    # Python's query of the outcome proves only a success after a swap.
+    if is_applied or db.language.name != "python":
+        assert "ok" in answer and bool(answer["ok"]) == is_applied, answer
+        assert db.ask("settle") == answer
+
+
+@pytest.mark.parametrize("op", ["update", "update_many"])
+def test_settling_an_id_from_after_the_swap_leaves_the_other_keyspace_alone(
+    db: Driver, swap: Swap, keyspace: Keyspace, restored: Keyspace, proxy: Proxy, op: str
+) -> None:
+    """Without its pin, such a write would be valid in the new keyspace."""
+
+    def swap_after_the_read(request: Request) -> bytes | None:
+        if "/kv/" not in request.target or request.raw.endswith(b'{"items":[]}'):
+            return None
+        proxy.intercept = lambda it: response(502) if is_change(it) else None
+        body = request.raw.partition(b"\r\n\r\n")[2]
+        url, headers = request.node.url + request.target, request.headers
+        read = httpx.request(request.method, url, headers=headers, content=body, trust_env=False)
+        swap(keyspace, restored)
+        names = "content-type", "dunlin-keyspace-id"
+        lines = [f"{it}: {read.headers[it]}" for it in names]
+        return response(read.status_code, *lines, body=read.text)
+
+    proxy.intercept = swap_after_the_read
+    assert db.is_in_doubt(db.ask(op, **IN_DOUBT[op], timeout=3000))
+    proxy.intercept = lambda _: None
+    assert not db.ask("settle").get("ok")
+    assert keyspace.contents() == restored.contents() == {}
 
 
 def test_a_lock_is_lost(db: Driver, swap: Swap, keyspace: Keyspace, restored: Keyspace) -> None:

@@ -6,7 +6,6 @@ import (
 	"net/http"
 	"slices"
 	"sync"
-	"sync/atomic"
 	"time"
 )
 
@@ -169,28 +168,36 @@ func writeIDs(items []batchItem) (ids []string) {
 // recall finds the writes that a proxy has delivered before a swap, and returns the items to send.
 // Each is sent alone, unpinned and with its id, so that the response names its keyspace. If none
 // was applied, the batch starts over.
-func (k *call) recall(items []batchItem) (gets []batchItem) {
-	var mayApply atomic.Bool
+func (k *call) recall(items []batchItem) (rest []batchItem) {
+	var mu sync.Mutex // guards k, whose deadline moves while the writes make progress
 	var writes []func()
 	for _, item := range items {
 		if item.op.verb == "get" {
-			gets = append(gets, item)
 			continue
 		}
 		writes = append(writes, func() {
+			mu.Lock()
 			own := *k
-			own.id, own.retries = item.id, retries{}
+			mu.Unlock()
+			own.id, own.retries = item.id, retries{keepsID: true}
 			*item.result = own.do(item.op)
-			if item.result.Err == nil || !own.retries.isKeyspaceChanged() {
-				mayApply.Store(true)
+			if last := own.retries.last; item.result.Err == nil || last != nil && last.settled {
+				mu.Lock()
+				k.deadline = k.client.begin(k.ctx).deadline
+				mu.Unlock()
 			}
 		})
 	}
-	if runConcurrently(writes); mayApply.Load() {
-		return gets
+	runConcurrently(writes)
+	for _, item := range items {
+		if item.op.verb == "get" || errors.Is(item.result.Err, errNotApplied) {
+			rest = append(rest, item)
+		}
 	}
-	k.client.pin.reset()
-	return items
+	if len(rest) == len(items) {
+		k.client.pin.reset()
+	}
+	return rest
 }
 
 // sendBatch gives the writes their ids, and retries the request until a response arrives.

@@ -54,6 +54,8 @@ var (
 	ErrLockLost        = &Error{Code: "LOCK_LOST", Detail: "the lock is lost"}
 )
 
+var errNotApplied = &Error{Code: "NOT_APPLIED"}
+
 // ErrClosed is wrapped by the errors of a client or watch after its Close.
 var ErrClosed = errors.New("the client or watch is closed")
 

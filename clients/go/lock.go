@@ -43,13 +43,18 @@ func (c *Client) Lock(ctx context.Context, name string, options LockOptions) (*L
 	if l.lease < 100*time.Millisecond || l.lease > 24*time.Hour || !utf8.ValidString(name) {
 		return nil, ErrInvalidArgument.with("use a UTF-8 name, and a lease of 100 ms to a day")
 	}
+	holder, doubts := "", 0
 	for started := time.Now(); ; {
-		holder := fmt.Sprintf("%016x%016x", rand.Uint64(), rand.Uint64())
+		// After an unknown outcome, the same holder finds a grant that it may have got.
+		if doubts == 0 {
+			holder = fmt.Sprintf("%016x%016x", rand.Uint64(), rand.Uint64())
+		}
 		uncertain, err := l.acquire(ctx, holder, max(options.Wait, 0)-time.Since(started))
 		if err == nil && time.Until(l.expiry()) < l.lease/2 {
 			uncertain = true
 			l.renewed, err = l.post(l.begin(ctx), "renew", fields{"token": l.token}, 0)
 			if errors.Is(err, ErrConditionFailed) && time.Since(started) < options.Wait {
+				doubts = 0
 				continue
 			}
 			if errors.Is(err, ErrConditionFailed) || err == nil && time.Until(l.expiry()) <= 0 {
@@ -61,7 +66,14 @@ func (c *Client) Lock(ctx context.Context, name string, options LockOptions) (*L
 			go l.keepAlive()
 			return l, nil
 		}
-		if uncertain {
+		if errors.Is(err, ErrInDoubt) {
+			doubts++
+			if left := max(options.Wait, 0) - time.Since(started); left > 0 {
+				sleep(ctx, min(backoff(doubts), left))
+				continue
+			}
+		}
+		if uncertain || doubts > 0 {
 			// If this fails too, the lease expires.
 			k := l.client.WithTimeout(withdrawTimeout).begin(context.WithoutCancel(ctx))
 			_, _ = l.post(k, "release", fields{"holder": holder}, 0)

@@ -47,6 +47,7 @@ const (
 // retries applies the retry table to the failures of one call. It does no I/O.
 type retries struct {
 	inDoubt bool
+	keepsID bool // the write ends where it would otherwise get a new id
 	sawLoss bool // an attempt timed out or lost its response
 	last    *failure
 	best    *failure // the last failure, but preferring a node's error to a failed connection
@@ -67,7 +68,7 @@ func (r *retries) next(f *failure, nodes int) step {
 	}
 	next := sameID
 	switch {
-	case f.retry == "new" && !r.inDoubt:
+	case f.retry == "new" && !r.inDoubt && !r.keepsID:
 		next = newID
 	case f.kind == permanent, f.kind == answered && f.retry != "same":
 		return fail

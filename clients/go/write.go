@@ -6,7 +6,9 @@ import (
 	"errors"
 	"fmt"
 	"maps"
+	"math/rand/v2"
 	"net/http"
+	"strings"
 	"sync"
 	"time"
 )
@@ -177,9 +179,18 @@ func (k *call) settleable(err error, resend func(*call) (Version, error)) error 
 		defer mu.Unlock()
 		if k.retries.inDoubt {
 			next := k.client.WithTimeout(timeout).begin(ctx)
-			next.id, next.retries.inDoubt = k.id, true
+			next.id, next.retries = k.id, retries{inDoubt: true, keepsID: true}
 			*k = *next
-			if applied, err := resend(k); err == nil {
+			applied, err := resend(k)
+			if last := k.retries.last; err != nil && last != nil && last.keyspaceChanged {
+				unpinned := *next.client
+				unpinned.pin = nil
+				if next.client = &unpinned; next.precedesSwap() {
+					*k = *next
+					applied, err = resend(k)
+				}
+			}
+			if err == nil {
 				version, k.retries.inDoubt = applied, false
 			}
 		}
@@ -189,6 +200,16 @@ func (k *call) settleable(err error, resend func(*call) (Version, error)) error 
 		return version, nil
 	}
 	return doubt
+}
+
+// precedesSwap reports whether the keyspace that now has the name would refuse the call's id. It
+// asks with another id of the same time, for a delete whose conditions never hold.
+func (k *call) precedesSwap() bool {
+	probe, key := *k, fmt.Sprintf("%016x", rand.Uint64())
+	parts := strings.SplitN(k.id.text, ".", 3)
+	probe.id.text, probe.retries = parts[0]+"."+key+"."+parts[2], retries{keepsID: true}
+	err := probe.do(DeleteOp(key, IfAbsent(), IfPresent())).Err
+	return errors.Is(err, errNotApplied) && strings.Contains(err.Error(), "rename")
 }
 
 // Settle resolves a write, a transaction or a batch's [Result] that is in doubt, by sending it

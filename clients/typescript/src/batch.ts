@@ -6,7 +6,7 @@ import {
   VERSION,
   type JsonEntry,
 } from "./encoding.js";
-import { asDunlinError, type DunlinError } from "./errors.js";
+import { asDunlinError, hasCode, type DunlinError } from "./errors.js";
 import { Call } from "./link/call.js";
 import type { WriteId } from "./link/clock.js";
 import { pinned, type Scope } from "./link/link.js";
@@ -150,15 +150,25 @@ async function recall(call: Call, pin: Pin, items: Sent[], results: BatchResult[
   const found: BatchResult[] = [];
   const writes = items.filter(({ id }) => id);
   pin.unpinned = new Set(writes.map(({ id }) => id?.text));
-  await runEach(call, writes, found, ({ task, id }) =>
-    write(call, task as Mutation, undefined, id),
-  );
-  if (found.some((it) => it.status === "fulfilled" || !isKeyspaceChanged(it.reason))) {
-    Object.assign(results, found);
-  } else {
-    for (const item of writes) item.id = undefined;
-    pin.reset();
+  await runEach(call, writes, found, async ({ task, id }) => {
+    const attempts = new Attempts(true);
+    attempts.keepsId = true;
+    const renew = () => (call.deadline = performance.now() + call.timeout);
+    try {
+      const written = await write(call, task as Mutation, attempts, id);
+      renew();
+      return written;
+    } catch (error) {
+      if (error instanceof Failure && error.row.doubt === "clear") renew();
+      throw error;
+    }
+  });
+  for (const item of writes) {
+    const result = found[item.index];
+    if (result?.status === "rejected" && hasCode(result.reason, "NOT_APPLIED")) item.id = undefined;
+    else if (result) results[item.index] = result;
   }
+  if (writes.every(({ id }) => !id)) pin.reset();
 }
 
 /** Fills in the results of concurrent requests, one for each item. */
@@ -190,7 +200,7 @@ function failureOf(
   cause?: DunlinError,
 ) {
   const resend = async (current: Call) => (await write(current, task, attempts, id)).version;
-  return settleable(attempts.error(cause), call, attempts, resend);
+  return settleable(attempts.error(cause), call, attempts, id, resend);
 }
 
 /** Makes one attempt, and fills in the items' ids and results. */

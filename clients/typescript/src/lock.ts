@@ -136,9 +136,9 @@ export async function acquire(
     call.attemptMillis = Math.min(call.attemptMillis, lease / 4);
     return call;
   };
-  do {
-    const [holder, call] = [randomUUID(), newCall()];
-    let requests = 0;
+  let [holder, requests] = [randomUUID(), 0];
+  for (;;) {
+    const call = newCall();
     call.deadline += nextWait();
     try {
       const grant = await call.retry(async (node) => {
@@ -155,14 +155,20 @@ export async function acquire(
       if (remaining(grant) > 0) return new Lock(scope, grant);
       throw new DunlinError("LOCK_LOST", "the lease expired in transit: use a longer `lease`");
     } catch (error) {
+      if (hasCode(error, "OUTCOME_UNKNOWN") && performance.now() < end) {
+        // The same holder finds a grant that it may have got.
+        await sleep(Math.min(backoff(requests - 1), end - performance.now()), options.signal);
+        continue;
+      }
       const isTaken = hasCode(error, "PRECONDITION_FAILED");
       // Any request without a definite refusal may have been granted.
       if (requests > (isTaken ? 1 : 0)) withdraw(scope, { name, holder });
       if (!isTaken) throw error;
+      if (performance.now() >= end) return null;
       maxWait = Math.min(maxWait * 2, MAX_ATTEMPT_MILLIS);
+      [holder, requests] = [randomUUID(), 0];
     }
-  } while (performance.now() < end);
-  return null;
+  }
 }
 
 async function readGrant(response: Response): Promise<{ token: string }> {

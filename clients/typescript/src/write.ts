@@ -1,9 +1,11 @@
+import { randomBytes } from "node:crypto";
 import { SMALL_VALUE_BYTES, VERSION, type Query } from "./encoding.js";
-import { DunlinError, invalid } from "./errors.js";
+import { DunlinError, hasCode, invalid } from "./errors.js";
 import { Call, MAX_ATTEMPT_MILLIS } from "./link/call.js";
 import type { WriteId } from "./link/clock.js";
 import type { Response } from "./link/response.js";
-import { Attempts, Failure } from "./link/retry.js";
+import { Attempts, Failure, isKeyspaceChanged } from "./link/retry.js";
+import { postJson } from "./link/transport.js";
 import type { Mutation } from "./mutation.js";
 import type { CallOptions, Written } from "./types.js";
 
@@ -53,7 +55,7 @@ export async function withId<T>(
       } catch (error) {
         if (error instanceof Failure) {
           link.clock.noteError(keyspace, error.code);
-          if (error.row.next === "new") id = undefined;
+          if (error.row.next === "new" && !attempts.keepsId) id = undefined;
         }
         throw error;
       }
@@ -62,7 +64,7 @@ export async function withId<T>(
     return await run(call);
   } catch (error) {
     if (!(error instanceof DunlinError)) throw error;
-    throw settleable(error, call, attempts, async (current) => versionOf(await run(current)));
+    throw settleable(error, call, attempts, id, async (current) => versionOf(await run(current)));
   }
 }
 
@@ -71,15 +73,25 @@ export function settleable(
   error: DunlinError,
   { scope, level }: Call,
   attempts: Attempts,
+  id: WriteId | undefined,
   run: (call: Call) => Promise<string>,
 ): DunlinError {
   if (!error.inDoubt) return error;
   // Once the outcome is known, another attempt must not start the write over.
   let outcome: Promise<string | null> = Promise.reject(error);
   outcome.catch(() => undefined);
+  attempts.keepsId = true;
   const resend = async (options: CallOptions) => {
     try {
-      return await Call.run(scope, { ...options, level }, run);
+      return await Call.run(scope, { ...options, level }, (call) =>
+        run(call).catch(async (thrown: unknown) => {
+          if (!(id && thrown instanceof Error && isKeyspaceChanged(thrown.cause))) throw thrown;
+          const unpinned = new Call({ ...scope, pin: undefined }, { ...options, level });
+          unpinned.deadline = call.deadline;
+          if (!(await precedesSwap(unpinned, id))) throw thrown;
+          return run(unpinned);
+        }),
+      );
     } catch {
       if (!attempts.inDoubt) return null;
       throw error;
@@ -87,6 +99,24 @@ export function settleable(
   };
   resends.set(error, (options) => (outcome = outcome.catch(() => resend(options))));
   return error;
+}
+
+/**
+ * Returns whether the keyspace that now has the name would refuse the id. It asks with another id
+ * of the same time, for a delete whose conditions never hold.
+ */
+async function precedesSwap(call: Call, id: WriteId): Promise<boolean> {
+  const key = randomBytes(8).toString("hex");
+  const json = JSON.stringify({ key, if_absent: true, if_present: true });
+  const attempts = new Attempts();
+  attempts.keepsId = true;
+  const attempt = (node: URL) => {
+    const write_id = id.text.replace(/\.\w+/, `.${key}`);
+    const query = { write_id, elapsed_millis: id.elapsedMillis() };
+    return call.send(node, postJson(`${call.path("kv")}:delete`, json, query), readWritten);
+  };
+  const error = await call.retry(attempt, attempts).catch((thrown: unknown) => thrown);
+  return hasCode(error, "NOT_APPLIED") && String(error).includes("rename");
 }
 
 export function settle(error: unknown, options: CallOptions): Promise<string | null> {

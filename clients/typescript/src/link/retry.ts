@@ -109,6 +109,8 @@ export class Failure extends DunlinError {
 
 /** What the failed attempts of one read or write add up to. */
 export class Attempts {
+  /** Whether the write ends where it would otherwise get a new id. */
+  keepsId = false;
   #responses: Row[] = [];
   #failure?: Failure;
 
@@ -126,7 +128,7 @@ export class Attempts {
     if (responded || this.inDoubt || row.next === "fail" || !(best?.fromNode || best?.hopeless)) {
       this.#failure = failure;
     }
-    return row.next;
+    return this.keepsId && row.next === "new" ? "fail" : row.next;
   }
 
   /** Ends a pass over the nodes, and returns whether another one is worthwhile. */

@@ -7,6 +7,7 @@ import java.util.Collections;
 import java.util.Comparator;
 import java.util.List;
 import java.util.Optional;
+import java.util.concurrent.atomic.AtomicLong;
 import java.util.stream.Collectors;
 
 /** The items of one batch request. Each keeps its own id and doubt across attempts. */
@@ -14,6 +15,7 @@ final class Batch {
   private static final int MAX_ITEMS = 1000;
   private static final int MAX_BYTES = 4 << 20;
   private static final int MAX_RESTARTS = 3;
+  private static final int CONCURRENT_RECALLS = 16;
 
   /** A value of 1 MiB with every byte escaped, and its attributes. */
   private static final long MAX_READ_BYTES = 7 << 20;
@@ -96,7 +98,7 @@ final class Batch {
       if (last.keyspaceChanged
           && restarts++ < MAX_RESTARTS
           && scope.pin().release(writes.stream().map(it -> it.id).toList())) {
-        recall(writes);
+        recall(writes, last, new AtomicLong(Time.now() + call.remaining()));
         return send();
       }
       for (Item item : pending) {
@@ -113,31 +115,36 @@ final class Batch {
    * with its id, so that the response names its keyspace. If none was applied, the batch starts
    * over.
    */
-  private void recall(List<Item> writes) {
-    for (Item item : writes) {
-      Call call = Call.continuing(scope, item.id, generatedAt);
-      try {
-        item.result = call.write(Writes.attempt(scope, item.op), Result.Written::version);
-      } catch (DunlinException e) {
-        Failure last = call.failure();
-        if (e.inDoubt() || last == null || !last.keyspaceChanged) {
-          item.result = new Result.Failed(e);
-        } else {
-          item.id = null;
-        }
-        if (last != null && last.next != Failure.Next.FAIL) {
-          // The other writes would only time out too.
-          writes.stream()
-              .filter(it -> it.result == null)
-              .forEach(it -> it.result = failed(it, last));
-          break;
-        }
-      }
-    }
+  private void recall(List<Item> writes, Failure refusal, AtomicLong deadline) {
+    int threads = scope.session() == null ? CONCURRENT_RECALLS : 1;
+    Threads.forEach("dunlin-recall", threads, writes, it -> recall(it, refusal, deadline));
     if (writes.stream().allMatch(it -> it.id == null)) {
       scope.pin().reset();
     }
     pending = pending.stream().filter(it -> it.result == null).toList();
+  }
+
+  /** Gives the write a result, or drops its id. The deadline moves while writes make progress. */
+  private void recall(Item item, Failure refusal, AtomicLong deadline) {
+    long left = deadline.get() - Time.now();
+    if (left <= Retry.reserveMillis(scope.timeoutMillis())) {
+      item.result = failed(item, refusal);
+      return;
+    }
+    Call call = Call.continuing(scope.withTimeout(left), item.id, generatedAt);
+    try {
+      item.result = call.write(Writes.attempt(scope, item.op), Result.Written::version);
+    } catch (DunlinException e) {
+      if (e.code().equals("NOT_APPLIED")) {
+        item.id = null;
+      } else {
+        item.result = new Result.Failed(e);
+      }
+      if (call.failure() == null || !call.failure().settled) {
+        return;
+      }
+    }
+    deadline.set(Time.now() + scope.timeoutMillis());
   }
 
   private Void attempt(Call call) throws Failure {

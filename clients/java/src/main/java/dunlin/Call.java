@@ -2,7 +2,9 @@ package dunlin;
 
 import static java.util.concurrent.TimeUnit.MILLISECONDS;
 
+import java.util.HexFormat;
 import java.util.List;
+import java.util.concurrent.ThreadLocalRandom;
 import java.util.function.Function;
 
 /** Runs attempts at one node after another, under one deadline. */
@@ -71,6 +73,28 @@ final class Call {
     return inDoubt(scope.withTimeout(timeoutMillis), writeId, generatedAt);
   }
 
+  /** Returns a call that continues this one, which is in doubt, without its pin. */
+  Call unpinned() {
+    return inDoubt(scope.unpinned().withTimeout(remaining()), writeId, generatedAt);
+  }
+
+  /**
+   * Returns whether the keyspace that now has the name would refuse the call's id. It asks with
+   * another id of the same time, for a delete whose conditions never hold.
+   */
+  boolean precedesSwap() {
+    String key = HexFormat.of().toHexDigits(ThreadLocalRandom.current().nextLong());
+    Op op = Op.delete(Bytes.of(key), Option.ifAbsent(), Option.ifPresent());
+    Scope probe = scope.unpinned().withLevel(Level.SERIAL.name()).withTimeout(remaining());
+    try {
+      continuing(probe, writeId.replaceFirst("\\.\\w+", "." + key), generatedAt)
+          .run(Writes.attempt(probe, op));
+      return false;
+    } catch (DunlinException e) {
+      return e.code().equals("NOT_APPLIED") && e.getMessage().contains("rename");
+    }
+  }
+
   /** Returns a call that continues a write in doubt. */
   static Call inDoubt(Scope scope, String writeId, long generatedAt) {
     Call next = continuing(scope, writeId, generatedAt);
@@ -78,12 +102,17 @@ final class Call {
     return next;
   }
 
-  /** Returns a call that continues a write under its id. */
+  /** Returns a call that continues a write under its id, and never draws another. */
   static Call continuing(Scope scope, String writeId, long generatedAt) {
     var next = new Call(scope);
+    next.retry.keepsId = true;
     next.writeId = writeId;
     next.generatedAt = generatedAt;
     return next;
+  }
+
+  boolean hasMetSwap() {
+    return failure() != null && failure().keyspaceChanged;
   }
 
   boolean isInDoubt() {
@@ -134,7 +163,7 @@ final class Call {
     }
   }
 
-  private long remaining() {
+  long remaining() {
     return deadline - Time.now();
   }
 

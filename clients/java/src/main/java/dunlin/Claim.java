@@ -36,24 +36,39 @@ final class Claim {
   boolean acquire(long deadline) {
     boolean held = false;
     try {
-      // The first request does not wait, so that it leaves a frozen node quickly.
-      request(0, deadline);
-      // A takeover needs a wait above the holder's lease. That is unknown, so the waits grow.
-      long wait = leaseMillis + 500;
-      while (token == null && Time.now() < deadline) {
-        wait = Math.min(2 * wait, MAX_WAIT_MILLIS);
-        request(wait, deadline);
+      for (int round = 0; ; round++) {
+        try {
+          held = take(deadline);
+          return held;
+        } catch (DunlinException e) {
+          if (!e.inDoubt() || Time.now() >= deadline) {
+            throw e;
+          }
+          // The same holder finds a grant that it may have got.
+          mayBeGranted = true;
+          token = null;
+          Time.sleep(Math.min(Time.backoff(round), deadline - Time.now()));
+        }
       }
-      held =
-          token != null
-              && (validUntil() - Time.now() >= leaseMillis / 2
-                  || renew(scope.timeoutMillis()) && Time.now() < validUntil());
-      return held;
     } finally {
       if (!held && (mayBeGranted || token != null)) {
         release(Math.min(ABANDON_MILLIS, scope.timeoutMillis()));
       }
     }
+  }
+
+  private boolean take(long deadline) {
+    // The first request does not wait, so that it leaves a frozen node quickly.
+    request(0, deadline);
+    // A takeover needs a wait above the holder's lease. That is unknown, so the waits grow.
+    long wait = leaseMillis + 500;
+    while (token == null && Time.now() < deadline) {
+      wait = Math.min(2 * wait, MAX_WAIT_MILLIS);
+      request(wait, deadline);
+    }
+    return token != null
+        && (validUntil() - Time.now() >= leaseMillis / 2
+            || renew(scope.timeoutMillis()) && Time.now() < validUntil());
   }
 
   private void request(long waitMillis, long deadline) {

@@ -5,7 +5,7 @@ import java.util.Optional;
 /** A write in doubt, which can be sent again under its id. */
 final class Doubt {
   private final Call.Attempt<String> attempt;
-  private Call call;
+  private final Call call;
   private String version;
   private boolean isSettled;
 
@@ -17,16 +17,23 @@ final class Doubt {
   /** Returns the version, or nothing if the write never takes effect. Or else throws the error. */
   synchronized Optional<String> settle(DunlinException error, long timeoutMillis) {
     if (!isSettled) {
-      call = call.resumed(timeoutMillis);
-      try {
-        version = call.run(attempt);
-      } catch (DunlinException e) {
-        if (call.isInDoubt()) {
-          throw error;
-        }
-      }
-      isSettled = true;
+      Call next = call.resumed(timeoutMillis);
+      isSettled =
+          resend(next) || next.hasMetSwap() && next.precedesSwap() && resend(next.unpinned());
+    }
+    if (!isSettled) {
+      throw error;
     }
     return Optional.ofNullable(version);
+  }
+
+  /** Returns whether the outcome is known. */
+  private boolean resend(Call next) {
+    try {
+      version = next.run(attempt);
+      return true;
+    } catch (DunlinException e) {
+      return !next.isInDoubt();
+    }
   }
 }

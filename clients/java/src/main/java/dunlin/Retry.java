@@ -18,6 +18,10 @@ final class Retry {
   private int responses;
   private int refusals;
   boolean inDoubt;
+
+  /** The write ends where it would otherwise get a new id. */
+  boolean keepsId;
+
   private Failure reported;
 
   Retry(int nodes, long timeoutMillis) {
@@ -32,7 +36,8 @@ final class Retry {
 
   Step after(Failure failure, long tookMillis) {
     inDoubt = failure.leavesDoubt(inDoubt);
-    boolean permanent = failure.next == Failure.Next.FAIL;
+    boolean permanent =
+        failure.next == Failure.Next.FAIL || keepsId && failure.next == Failure.Next.NEW_ID;
     if (permanent || inDoubt || failure.responded || reported == null || !reported.responded) {
       reported = failure;
     }

@@ -87,6 +87,11 @@ record Scope(
         transport, keyspace, level, timeoutMillis, session, collection, new Pin(true), isExempt);
   }
 
+  Scope unpinned() {
+    return new Scope(
+        transport, keyspace, level, timeoutMillis, session, collection, null, isExempt);
+  }
+
   String path(String route) {
     if (collection != null && route.equals("kv")) {
       return path(collection.kind + "s", collection.name);
