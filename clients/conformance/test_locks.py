@@ -72,6 +72,12 @@ def test_a_waiter_retries_an_unknown_outcome(db: Driver, other: Driver, proxy: P
     assert lock(other) is None
 
 
+def test_a_waiter_outlasts_an_outage(db: Driver, proxy: Proxy) -> None:
+    refusal = problem(503, "UNAVAILABLE", in_doubt=False, retry="same")
+    proxy.intercept = lambda it: refusal if it.is_write and len(proxy.writes) <= 6 else None
+    assert lock(db, wait=10_000)
+
+
 def test_unknown_outcomes_end_with_the_wait(db: Driver, proxy: Proxy) -> None:
     unknown = problem(504, "OUTCOME_UNKNOWN", in_doubt=True)
     proxy.intercept = lambda it: unknown if it.is_write else None

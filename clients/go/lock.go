@@ -43,10 +43,10 @@ func (c *Client) Lock(ctx context.Context, name string, options LockOptions) (*L
 	if l.lease < 100*time.Millisecond || l.lease > 24*time.Hour || !utf8.ValidString(name) {
 		return nil, ErrInvalidArgument.with("use a UTF-8 name, and a lease of 100 ms to a day")
 	}
-	holder, doubts := "", 0
+	holder, failures, mayHold := "", 0, false
 	for started := time.Now(); ; {
 		// After an unknown outcome, the same holder finds a grant that it may have got.
-		if doubts == 0 {
+		if failures == 0 {
 			holder = fmt.Sprintf("%016x%016x", rand.Uint64(), rand.Uint64())
 		}
 		uncertain, err := l.acquire(ctx, holder, max(options.Wait, 0)-time.Since(started))
@@ -54,7 +54,7 @@ func (c *Client) Lock(ctx context.Context, name string, options LockOptions) (*L
 			uncertain = true
 			l.renewed, err = l.post(l.begin(ctx), "renew", fields{"token": l.token}, 0)
 			if errors.Is(err, ErrConditionFailed) && time.Since(started) < options.Wait {
-				doubts = 0
+				failures = 0
 				continue
 			}
 			if errors.Is(err, ErrConditionFailed) || err == nil && time.Until(l.expiry()) <= 0 {
@@ -66,14 +66,15 @@ func (c *Client) Lock(ctx context.Context, name string, options LockOptions) (*L
 			go l.keepAlive()
 			return l, nil
 		}
-		if errors.Is(err, ErrInDoubt) {
-			doubts++
+		if errors.Is(err, ErrInDoubt) || errors.Is(err, ErrUnavailable) {
+			failures++
+			mayHold = mayHold || uncertain || errors.Is(err, ErrInDoubt)
 			if left := max(options.Wait, 0) - time.Since(started); left > 0 {
-				sleep(ctx, min(backoff(doubts), left))
+				sleep(ctx, min(backoff(failures), left))
 				continue
 			}
 		}
-		if uncertain || doubts > 0 {
+		if uncertain || mayHold {
 			// If this fails too, the lease expires.
 			k := l.client.WithTimeout(withdrawTimeout).begin(context.WithoutCancel(ctx))
 			_, _ = l.post(k, "release", fields{"holder": holder}, 0)

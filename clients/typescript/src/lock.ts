@@ -155,7 +155,8 @@ export async function acquire(
       if (remaining(grant) > 0) return new Lock(scope, grant);
       throw new DunlinError("LOCK_LOST", "the lease expired in transit: use a longer `lease`");
     } catch (error) {
-      if (hasCode(error, "OUTCOME_UNKNOWN") && performance.now() < end) {
+      const mayPass = hasCode(error, "OUTCOME_UNKNOWN") || hasCode(error, "UNAVAILABLE");
+      if (mayPass && performance.now() < end) {
         // The same holder finds a grant that it may have got.
         await sleep(Math.min(backoff(requests - 1), end - performance.now()), options.signal);
         continue;

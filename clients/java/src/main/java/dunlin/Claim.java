@@ -41,7 +41,7 @@ final class Claim {
           held = take(deadline);
           return held;
         } catch (DunlinException e) {
-          if (!e.inDoubt() || Time.now() >= deadline) {
+          if (!(e.inDoubt() || e.code().equals("UNAVAILABLE")) || Time.now() >= deadline) {
             throw e;
           }
           // The same holder finds a grant that it may have got.
