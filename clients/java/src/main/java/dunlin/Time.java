@@ -33,8 +33,8 @@ final class Time {
 
   /** Returns an exponential backoff with jitter. */
   static long backoff(int round) {
-    long limit = 8L << Math.min(round, 6);
-    return ThreadLocalRandom.current().nextLong(limit / 4, limit);
+    long limit = 16L << Math.min(round, 6);
+    return ThreadLocalRandom.current().nextLong(limit / 2, limit);
   }
 
   /** Ends early on an interrupt, which stays set and cancels the next attempt. */
