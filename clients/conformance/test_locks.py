@@ -4,12 +4,15 @@ import time
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
+import pytest
 from dunlin.testing import Faults
 
 from driver import Driver
 from keyspace import Keyspace
 from proxy import Proxy, Request, problem
 from waiting import wait_until
+
+UNKNOWN = problem(504, "OUTCOME_UNKNOWN", in_doubt=True)
 
 
 def lock(db: Driver, lease: int = 15_000, wait: int = 0) -> Any:
@@ -64,12 +67,53 @@ def test_a_waiter_retries_an_unknown_outcome(db: Driver, other: Driver, proxy: P
         if not request.is_write or len(proxy.writes) > 3:
             return None
         request.send_copy()
-        return problem(504, "OUTCOME_UNKNOWN", in_doubt=True)
+        return UNKNOWN
 
     proxy.intercept = hide_the_outcome
     # Another holder would have to wait for the lease.
     assert lock(db, lease=60_000, wait=10_000)
     assert lock(other) is None
+
+
+def test_a_release_is_retried_after_an_unknown_outcome(
+    db: Driver, other: Driver, proxy: Proxy
+) -> None:
+    assert lock(db, lease=60_000)
+    proxy.requests.clear()
+    proxy.intercept = lambda it: UNKNOWN if it.is_write and len(proxy.writes) <= 4 else None
+    db("close", name="job")
+    assert lock(other)
+
+
+@pytest.mark.parametrize("has_successor", [False, True])
+def test_a_repeated_release_succeeds_and_spares_a_successor(
+    db: Driver, other: Driver, proxy: Proxy, has_successor: bool
+) -> None:
+    def hide_the_outcome(request: Request) -> bytes | None:
+        if not request.is_write or len(proxy.writes) > 1:
+            return None
+        request.send_copy()
+        if has_successor:
+            lock(other)
+        return UNKNOWN
+
+    assert lock(db, lease=60_000)
+    proxy.requests.clear()
+    proxy.intercept = hide_the_outcome
+    db("close", name="job")
+    assert len(proxy.writes) > 1
+    assert (lock(db) is None) == has_successor
+
+
+def test_the_retries_of_a_release_end_with_its_deadline(db: Driver, proxy: Proxy) -> None:
+    db.connect(timeout=1000)
+    assert lock(db, lease=60_000)
+    proxy.requests.clear()
+    proxy.intercept = lambda it: UNKNOWN if it.is_write else None
+    began = time.monotonic()
+    db.ask("close", name="job")
+    assert time.monotonic() - began < 3
+    assert 1 < len(proxy.writes) < 40
 
 
 def test_a_waiter_outlasts_an_outage(db: Driver, proxy: Proxy) -> None:
@@ -79,10 +123,9 @@ def test_a_waiter_outlasts_an_outage(db: Driver, proxy: Proxy) -> None:
 
 
 def test_unknown_outcomes_end_with_the_wait(db: Driver, proxy: Proxy) -> None:
-    unknown = problem(504, "OUTCOME_UNKNOWN", in_doubt=True)
-    proxy.intercept = lambda it: unknown if it.is_write else None
+    proxy.intercept = lambda it: UNKNOWN if it.is_write else None
     assert db.ask("lock", name="job", lease=60_000, wait=300)["error"]["code"] == "OUTCOME_UNKNOWN"
-    assert len(proxy.writes) < 30
+    assert sum(":release" not in it.target for it in proxy.writes) < 30
 
 
 def test_a_broken_lock_is_lost(db: Driver, other: Driver, keyspace: Keyspace) -> None:

@@ -193,6 +193,10 @@ func (l *Lock) post(k *call, action string, body fields, wait time.Duration) (
 		}
 		res, f := k.send(r)
 		if f != nil {
+			// A release frees only the claim that it names, so it is safe to repeat.
+			if action == "release" && f.err.Is(ErrInDoubt) {
+				f.retry = "same"
+			}
 			return f
 		}
 		defer res.close()

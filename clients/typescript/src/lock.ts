@@ -4,7 +4,7 @@ import { DunlinError, hasCode } from "./errors.js";
 import { Call, MAX_ATTEMPT_MILLIS } from "./link/call.js";
 import type { Scope } from "./link/link.js";
 import type { Response } from "./link/response.js";
-import { backoff, isTransient } from "./link/retry.js";
+import { backoff, Failure, isTransient } from "./link/retry.js";
 import { postJson } from "./link/transport.js";
 import { sleep } from "./link/waiting.js";
 import { CALL, warnOfOthers } from "./options.js";
@@ -191,7 +191,11 @@ function notify(call: Call, action: "renew" | "release", fields: object): Promis
   };
   return call.retry(async (node) => {
     const sentAt = performance.now();
-    await call.send(node, request, read);
+    await call.send(node, request, read).catch((error: unknown) => {
+      // A release frees only the claim that it names, so it is safe to repeat.
+      const repeats = action === "release" && hasCode(error, "OUTCOME_UNKNOWN");
+      throw repeats && error instanceof Failure ? error.startingOver() : error;
+    });
     return sentAt;
   });
 }

@@ -62,7 +62,7 @@ export class Failure extends DunlinError {
     return new Failure(this.code, this.message, { ...this.#row, doubt: undefined }, this);
   }
 
-  /** Returns this failure for a call that follows its keyspace's name. Its write id stays. */
+  /** Returns this failure for a call that makes another attempt anyway. Its write id stays. */
   startingOver(): Failure {
     return new Failure(this.code, this.message, { ...this.#row, next: "same" }, this);
   }

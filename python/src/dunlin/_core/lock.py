@@ -26,6 +26,7 @@ from ..errors import (
     LockLost,
     LockTaken,
     OutcomeUnknown,
+    Unavailable,
     error_of,
     invalid,
 )
@@ -111,14 +112,29 @@ class Terms:
 
     async def remove(self, scope: Scope, version: str, is_own: Callable[[Claim], bool]) -> bool:
         """Deletes the key if it has the version, or a later one that `is_own` accepts."""
+        io, backoff, doubt = scope.link.io, Backoff(), None
+        end = io.now() + scope.timeout
         while True:
-            with suppress(ConditionFailed):
-                await scope.write(op.delete(self.key, if_version=version))
-                return True
-            claim = await self.read(scope)
-            if claim is None or not is_own(claim):
-                return False
-            version = claim.version
+            try:
+                with suppress(ConditionFailed):
+                    await scope.write(op.delete(self.key, if_version=version))
+                    return True
+                claim = await self.read(scope)
+                if claim is None or not is_own(claim):
+                    # The delete in doubt may be what has removed the claim.
+                    return doubt is not None
+                version = claim.version
+            except Unavailable as error:
+                if doubt is None:
+                    raise
+                raise doubt from error
+            except OutcomeUnknown as error:
+                # The condition makes a new delete safe. An interrupted one is not repeated.
+                doubt, pause = error, backoff.next()
+                if not isinstance(error._last, OutcomeUnknown) or io.now() + pause >= end:
+                    raise
+                await io.sleep(pause)
+                scope = replace(scope, timeout=max(0.001, end - io.now()))
 
 
 class Acquisition:

@@ -99,7 +99,7 @@ final class Claim {
   /** Returns false if the lock is lost. */
   boolean renew(long timeoutMillis) {
     try {
-      sentAt = send(post("renew", Map.of("token", token)), timeoutMillis);
+      sentAt = send("renew", Map.of("token", token), timeoutMillis);
       return true;
     } catch (DunlinException e) {
       if (e.conditionFailed() || e.code().equals("UNKNOWN_KEYSPACE")) {
@@ -114,7 +114,8 @@ final class Claim {
     boolean interrupted = Thread.interrupted();
     try {
       send(
-          post("release", token == null ? Map.of("holder", holder) : Map.of("token", token)),
+          "release",
+          token == null ? Map.of("holder", holder) : Map.of("token", token),
           timeoutMillis);
     } catch (DunlinException e) {
       var level = token == null ? System.Logger.Level.DEBUG : System.Logger.Level.WARNING;
@@ -128,7 +129,8 @@ final class Claim {
   }
 
   /** Returns when the successful attempt began. */
-  private long send(Request request, long timeoutMillis) {
+  private long send(String action, Map<String, String> fields, long timeoutMillis) {
+    Request request = post(action, fields);
     return scope
         .withTimeout(timeoutMillis)
         .call(
@@ -140,6 +142,12 @@ final class Claim {
                 }
                 response.bytes(0);
                 return start;
+              } catch (Failure failure) {
+                // A release frees only the claim that it names, so it is safe to repeat.
+                if (action.equals("release") && failure.code.equals("OUTCOME_UNKNOWN")) {
+                  failure.next = Failure.Next.SAME_ID;
+                }
+                throw failure;
               }
             });
   }
