@@ -29,7 +29,8 @@ PYTHON = Language(
     # Earlier releases of the package have promised both.
     default_put_is_serial=True,
     in_doubt_codes=("OUTCOME_UNKNOWN", "TIMEOUT"),
-    # It supports old nodes, and detects a stale watch on its own.
-    skips=("only_old_nodes", "after_a_failure_event", "the_same_codes"),
+    # It supports old nodes, and detects a stale watch on its own. It settles by `?outcome=`,
+    # whose response has no sum.
+    skips=("only_old_nodes", "after_a_failure_event", "the_same_codes", "settling_reports_the_sum"),
 )
 LANGUAGES = [PYTHON, _thin("typescript"), _thin("go"), _thin("java")]

@@ -224,6 +224,23 @@ def test_a_write_in_doubt_is_settled(
     assert keyspace.contents() == ({b"k": b"1"} if version else {})
 
 
+@pytest.mark.parametrize("op", ["incr", "batch"])
+def test_settling_reports_the_sum(db: Driver, keyspace: Keyspace, faults: Faults, op: str) -> None:
+    fields = {"key": "k", "by": "2"}
+    db("incr", **fields)
+    with faults.lose_reply(only="writes"):
+        if op == "batch":
+            items = [command("incr", key="j", by="1"), command("incr", **fields)]
+            assert all(map(db.is_in_doubt, db("batch", items=items, timeout=1000)))
+        else:
+            assert db.is_in_doubt(db.ask("incr", **fields, timeout=1000))
+    version = db("get", key="k")["version"]
+    db("incr", **fields)
+    assert db("settle") == version
+    assert db("settle_result") == {"version": version, "sum": "4"}
+    assert keyspace.contents()[b"k"] == b"6"
+
+
 def test_a_write_whose_condition_has_failed_is_settled(
     db: Driver, keyspace: Keyspace, faults: Faults
 ) -> None:

@@ -146,9 +146,9 @@ func (c *Client) runChunk(ctx context.Context, chunk []batchItem) error {
 		case err == nil && own.record(replies[i].failure(writes)):
 			retried = append(retried, func() { *item.result = own.do(item.op) })
 		default:
-			item.result.Err = own.settleable(own.giveUp(), func(k *call) (Version, error) {
+			item.result.Err = own.settleable(own.giveUp(), func(k *call) (Result, error) {
 				result := k.do(item.op)
-				return result.Version, result.Err
+				return result, result.Err
 			})
 		}
 	}

@@ -25,7 +25,7 @@ type Error struct {
 	CurrentValues map[int]Current
 
 	wrapped error
-	settle  func(ctx context.Context, timeout time.Duration) (Version, error)
+	settle  func(ctx context.Context, timeout time.Duration) (Result, error)
 }
 
 // Current is the value that has made a condition of a transaction fail.

@@ -148,10 +148,10 @@ func (c *Client) transact(ctx context.Context, ops []Op) (results []transactionR
 		return f
 	}
 	if writes {
-		err = k.write(r, func() (highest Version, f *failure) {
+		err = k.write(r, func() (highest Result, f *failure) {
 			f = send(k)
 			for _, result := range results {
-				highest = max(highest, result.Version)
+				highest.Version = max(highest.Version, result.Version)
 			}
 			return highest, f
 		})

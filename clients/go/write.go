@@ -118,15 +118,18 @@ func (op Op) result(reply wireEntry) Result {
 func (k *call) writeJSON(op Op) Result {
 	r := k.client.viewFor(op).kvRequest(http.MethodPost, ":"+op.verb)
 	r.setJSON(op.item().encode())
-	var reply wireEntry
-	err := k.write(r, func() (_ Version, f *failure) {
-		reply, _, f = fetch[wireEntry](k, r, maxReplyBytes)
-		return reply.Version, f
+	var result Result
+	err := k.write(r, func() (Result, *failure) {
+		reply, _, f := fetch[wireEntry](k, r, maxReplyBytes)
+		if f == nil {
+			result = op.result(reply)
+		}
+		return result, f
 	})
 	if err != nil {
 		return Result{Err: err}
 	}
-	return op.result(reply)
+	return result
 }
 
 func (k *call) writeRaw(op Op) (version Version, err error) {
@@ -136,17 +139,18 @@ func (k *call) writeRaw(op Op) (version Version, err error) {
 	}
 	// The transport may still read the body after a failure, when the caller reuses its slice.
 	r.body = bytes.Clone(op.value)
-	err = k.write(r, func() (_ Version, f *failure) {
+	err = k.write(r, func() (result Result, f *failure) {
 		version, f = k.sendRaw(r, op)
-		return version, f
+		result.Version = version
+		return result, f
 	})
 	return version, err
 }
 
 // write retries a request under a write id.
-func (k *call) write(r *request, send func() (Version, *failure)) error {
+func (k *call) write(r *request, send func() (Result, *failure)) error {
 	r.writes = true
-	var version Version
+	var result Result
 	attempt := func(k *call) (f *failure) {
 		if k.id.text == "" {
 			e, f := k.estimate()
@@ -157,24 +161,24 @@ func (k *call) write(r *request, send func() (Version, *failure)) error {
 		}
 		r.set("write_id", k.id.text)
 		r.set("elapsed_millis", decimal(time.Since(k.id.created).Milliseconds()))
-		version, f = send()
+		result, f = send()
 		return f
 	}
-	return k.settleable(k.run(attempt), func(k *call) (Version, error) {
+	return k.settleable(k.run(attempt), func(k *call) (Result, error) {
 		err := k.run(attempt)
-		return version, err
+		return result, err
 	})
 }
 
 // settleable lets [Client.Settle] continue the call with resend, if err is in doubt.
-func (k *call) settleable(err error, resend func(*call) (Version, error)) error {
+func (k *call) settleable(err error, resend func(*call) (Result, error)) error {
 	var doubt *Error
 	if !errors.As(err, &doubt) || !doubt.InDoubt {
 		return err
 	}
 	var mu sync.Mutex
-	var version Version
-	doubt.settle = func(ctx context.Context, timeout time.Duration) (Version, error) {
+	var result Result
+	doubt.settle = func(ctx context.Context, timeout time.Duration) (Result, error) {
 		mu.Lock()
 		defer mu.Unlock()
 		if k.retries.inDoubt {
@@ -191,13 +195,13 @@ func (k *call) settleable(err error, resend func(*call) (Version, error)) error 
 				}
 			}
 			if err == nil {
-				version, k.retries.inDoubt = applied, false
+				result.Version, result.Sum, k.retries.inDoubt = applied.Version, applied.Sum, false
 			}
 		}
 		if k.retries.inDoubt {
-			return "", doubt
+			return Result{}, doubt
 		}
-		return version, nil
+		return result, nil
 	}
 	return doubt
 }
@@ -216,12 +220,19 @@ func (k *call) precedesSwap() bool {
 // again under its id. It returns the version, or "" if the write never takes effect. Call it within
 // two minutes. If the outcome stays unknown, it returns the error again.
 func (c *Client) Settle(ctx context.Context, err error) (Version, error) {
+	result, err := c.SettleResult(ctx, err)
+	return result.Version, err
+}
+
+// SettleResult is like [Client.Settle], but also returns the sum of an increment outside a
+// transaction. The result has only Version and Sum.
+func (c *Client) SettleResult(ctx context.Context, err error) (Result, error) {
 	var doubt *Error
 	switch {
 	case !errors.As(err, &doubt) || !doubt.InDoubt:
-		return "", ErrInvalidArgument.with("Settle takes the error of a write that is in doubt")
+		return Result{}, ErrInvalidArgument.with("Settle takes the error of a write that is in doubt")
 	case doubt.settle == nil:
-		return "", err
+		return Result{}, err
 	}
 	return doubt.settle(ctx, c.timeout)
 }

@@ -199,7 +199,7 @@ function failureOf(
   id?: WriteId,
   cause?: DunlinError,
 ) {
-  const resend = async (current: Call) => (await write(current, task, attempts, id)).version;
+  const resend = (current: Call) => write(current, task, attempts, id);
   return settleable(attempts.error(cause), call, attempts, id, resend);
 }
 

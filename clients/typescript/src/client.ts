@@ -157,6 +157,12 @@ export class Keyspace {
    */
   async settle(error: unknown, options: CallOptions = {}): Promise<string | null> {
     warnOfOthers("settle", options, CALL);
+    return (await settle(error, options))?.version ?? null;
+  }
+
+  /** Like `settle`, but also returns the sum of an `incr` outside a transaction, as `number`. */
+  async settleResult(error: unknown, options: CallOptions = {}): Promise<Written | null> {
+    warnOfOthers("settleResult", options, CALL);
     return settle(error, options);
   }
 

@@ -148,11 +148,10 @@ function send(scope: Scope, items: string[], writes: boolean, options: CallOptio
         return results;
       });
     };
-    const highest = (results: JsonResult[]) =>
-      results
-        .map((it) => it.version)
-        .sort()
-        .at(-1) ?? "";
+    const highest = (results: JsonResult[]) => {
+      const versions = results.map((it) => it.version).sort();
+      return writtenOf({ version: versions.at(-1) ?? "" });
+    };
     return writes ? withId(call, attempt, highest) : call.retry((node) => attempt(call, node, {}));
   });
 }

@@ -13,7 +13,7 @@ import type { CallOptions, Written } from "./types.js";
 const MAX_RETRIED_BYTES = 16 << 20;
 
 /** How to send the write behind an error again. */
-const resends = new WeakMap<DunlinError, (options: CallOptions) => Promise<string | null>>();
+const resends = new WeakMap<DunlinError, (options: CallOptions) => Promise<Written | null>>();
 
 export interface JsonWritten {
   version: string;
@@ -34,14 +34,14 @@ export function write(
     request.isChunked = (mutation.value?.length ?? 0) > SMALL_VALUE_BYTES;
     return current.send(node, request, request.method === "PUT" ? readStored : readWritten);
   };
-  return withId(call, attempt, (it) => it.version, attempts, id);
+  return withId(call, attempt, (it) => it, attempts, id);
 }
 
 /** Retries a request under a write id, which `attempt` gets as query parameters. */
 export async function withId<T>(
   call: Call,
   attempt: (call: Call, node: URL, query: Query) => Promise<T>,
-  versionOf: (result: T) => string,
+  asWritten: (result: T) => Written,
   attempts = new Attempts(true),
   id?: WriteId,
 ): Promise<T> {
@@ -64,7 +64,7 @@ export async function withId<T>(
     return await run(call);
   } catch (error) {
     if (!(error instanceof DunlinError)) throw error;
-    throw settleable(error, call, attempts, id, async (current) => versionOf(await run(current)));
+    throw settleable(error, call, attempts, id, async (current) => asWritten(await run(current)));
   }
 }
 
@@ -74,11 +74,11 @@ export function settleable(
   { scope, level }: Call,
   attempts: Attempts,
   id: WriteId | undefined,
-  run: (call: Call) => Promise<string>,
+  run: (call: Call) => Promise<Written>,
 ): DunlinError {
   if (!error.inDoubt) return error;
   // Once the outcome is known, another attempt must not start the write over.
-  let outcome: Promise<string | null> = Promise.reject(error);
+  let outcome: Promise<Written | null> = Promise.reject(error);
   outcome.catch(() => undefined);
   attempts.keepsId = true;
   const resend = async (options: CallOptions) => {
@@ -119,7 +119,7 @@ async function precedesSwap(call: Call, id: WriteId): Promise<boolean> {
   return hasCode(error, "NOT_APPLIED") && String(error).includes("rename");
 }
 
-export function settle(error: unknown, options: CallOptions): Promise<string | null> {
+export function settle(error: unknown, options: CallOptions): Promise<Written | null> {
   if (!(error instanceof DunlinError && error.inDoubt)) {
     throw invalid("`settle` takes the error of a write that is in doubt");
   }

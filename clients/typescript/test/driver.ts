@@ -263,6 +263,10 @@ async function run(command: Command): Promise<unknown> {
     }
     case "settle":
       return db.settle(lastError, { timeout });
+    case "settle_result": {
+      const written = await db.settleResult(lastError, { timeout });
+      return written && { version: written.version, sum: written.number?.toString() ?? null };
+    }
     case "clock":
       return Date.now();
     case "attempts":

@@ -101,6 +101,13 @@ func (d *driver) run(c command) (any, error) {
 			return version, err
 		}
 		return nil, nil
+	case "settle_result":
+		result, err := db.SettleResult(ctx, *lastError.Load())
+		if result.Version == "" {
+			return nil, err
+		}
+		total, _ := sum(result.Sum, nil)
+		return object{"version": result.Version, "sum": total}, nil
 	case "session":
 		d.sessions.Store(c.Name, db.Session(c.Token))
 		return nil, nil

@@ -75,7 +75,7 @@ final class Batch {
   private Result failed(Item item, Failure failure) {
     DunlinException error = failure.toException(item.inDoubt);
     if (item.inDoubt) {
-      Call.Attempt<String> resend = call -> Writes.attempt(scope, item.op).run(call).version();
+      Call.Attempt<Result.Written> resend = call -> Writes.attempt(scope, item.op).run(call);
       error.doubt = new Doubt(Call.inDoubt(scope, item.id, generatedAt), resend);
     }
     return new Result.Failed(error);
@@ -133,7 +133,7 @@ final class Batch {
     }
     Call call = Call.continuing(scope.withTimeout(left), item.id, generatedAt);
     try {
-      item.result = call.write(Writes.attempt(scope, item.op), Result.Written::version);
+      item.result = call.write(Writes.attempt(scope, item.op), written -> written);
     } catch (DunlinException e) {
       if (e.code().equals("NOT_APPLIED")) {
         item.id = null;

@@ -57,12 +57,12 @@ final class Call {
   }
 
   /** Runs a write with an id, whose error can be settled. */
-  <T> T write(Attempt<T> attempt, Function<T, String> versionOf) {
+  <T> T write(Attempt<T> attempt, Function<T, Result.Written> asWritten) {
     try {
       return run(attempt);
     } catch (DunlinException e) {
       if (e.inDoubt()) {
-        e.doubt = new Doubt(this, call -> versionOf.apply(attempt.run(call)));
+        e.doubt = new Doubt(this, call -> asWritten.apply(attempt.run(call)));
       }
       throw e;
     }

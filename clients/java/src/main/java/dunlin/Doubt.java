@@ -4,18 +4,18 @@ import java.util.Optional;
 
 /** A write in doubt, which can be sent again under its id. */
 final class Doubt {
-  private final Call.Attempt<String> attempt;
+  private final Call.Attempt<Result.Written> attempt;
   private final Call call;
-  private String version;
+  private Result.Written written;
   private boolean isSettled;
 
-  Doubt(Call call, Call.Attempt<String> attempt) {
+  Doubt(Call call, Call.Attempt<Result.Written> attempt) {
     this.call = call;
     this.attempt = attempt;
   }
 
-  /** Returns the version, or nothing if the write never takes effect. Or else throws the error. */
-  synchronized Optional<String> settle(DunlinException error, long timeoutMillis) {
+  /** Returns the result, or nothing if the write never takes effect. Or else throws the error. */
+  synchronized Optional<Result.Written> settle(DunlinException error, long timeoutMillis) {
     if (!isSettled) {
       Call next = call.resumed(timeoutMillis);
       isSettled =
@@ -24,13 +24,13 @@ final class Doubt {
     if (!isSettled) {
       throw error;
     }
-    return Optional.ofNullable(version);
+    return Optional.ofNullable(written);
   }
 
   /** Returns whether the outcome is known. */
   private boolean resend(Call next) {
     try {
-      version = next.run(attempt);
+      written = next.run(attempt);
       return true;
     } catch (DunlinException e) {
       return !next.isInDoubt();

@@ -194,6 +194,11 @@ public sealed class Keyspace permits Dunlin {
    * If the outcome stays unknown, it throws the error again.
    */
   public Optional<String> settle(DunlinException error) {
+    return settleResult(error).map(Result.Written::version);
+  }
+
+  /** Like {@link #settle}, but also returns the sum of an increment outside a transaction. */
+  public Optional<Result.Written> settleResult(DunlinException error) {
     if (!error.inDoubt()) {
       throw DunlinException.invalid("settle takes the error of a write that is in doubt");
     }

@@ -5,6 +5,7 @@ import com.google.gson.JsonObject;
 import java.util.ArrayList;
 import java.util.List;
 import java.util.Optional;
+import java.util.OptionalLong;
 
 /** The results of a committed transaction, with the exact attributes of what it has read. */
 record Transaction(List<Result> results, List<Attributes> attributes) {
@@ -32,7 +33,7 @@ record Transaction(List<Result> results, List<Attributes> attributes) {
               Request sent = request.write ? call.identify(request) : request;
               return parse(ops, call.json(sent, MAX_RESPONSE_BYTES).list("results"));
             },
-            Transaction::highestVersion);
+            it -> new Result.Written(it.highestVersion(), OptionalLong.empty()));
   }
 
   private String highestVersion() {

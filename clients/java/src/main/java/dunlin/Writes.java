@@ -15,7 +15,7 @@ final class Writes {
       String version = sendOnce(scope, op, InputStream.nullInputStream());
       return new Result.Written(version, OptionalLong.empty());
     }
-    return new Call(scope.of(op)).write(attempt(scope, op), Result.Written::version);
+    return new Call(scope.of(op)).write(attempt(scope, op), written -> written);
   }
 
   /** Returns an attempt of the write under its call's id. */

@@ -171,6 +171,7 @@ public final class Driver {
         }
       }
       case "settle" -> db.settle(lastError).orElse(null);
+      case "settle_result" -> db.settleResult(lastError).map(Driver::settled).orElse(null);
       case "session_token" -> sessions.get(command.text("name")).token();
       case "next" -> next(command.text("name"));
       case "watch_token" -> watchTokens.get(command.text("name"));
@@ -299,6 +300,12 @@ public final class Driver {
     fields.put("version", entry.version());
     fields.put("attributes", entry.attributes());
     fields.put("expires_at_millis", entry.expiresAt().map(Instant::toEpochMilli).orElse(null));
+    return fields;
+  }
+
+  private static Object settled(Result.Written written) {
+    var fields = new HashMap<>(Map.of("version", written.version()));
+    fields.put("sum", sum(written.number()));
     return fields;
   }
 
