@@ -14,7 +14,11 @@ import type { CallOptions } from "./types.js";
 export interface LockOptions extends CallOptions {
   /** Milliseconds for which the lock outlives a crashed holder. Default: 15,000. */
   lease?: number;
-  /** Milliseconds to wait for another holder, or `Infinity`. Default: 0. */
+  /**
+   * Milliseconds to wait for another holder, or `Infinity`. Default: 0. To take over from a crashed
+   * holder, it must exceed that holder's lease. Shorter waits do not add up, and succeed only 20 s
+   * after the lease.
+   */
   wait?: number;
 }
 

@@ -205,7 +205,9 @@ class Client(BaseClient):
 
         Args:
             ttl: Lease duration in seconds. Waiters get the lock this long after its holder crashes.
-            wait: Seconds to wait for the lock. Default: for ever.
+            wait: Seconds to wait for the lock. Default: for ever. To take over from a crashed
+                holder, it must exceed that holder's `ttl`. Shorter waits do not add up, and
+                succeed only 20 s after the lease.
             holder: The value of the key `lock:NAME`. Default: the host and the process id.
             on_lost: Is called on another thread when the lock is lost.
         """

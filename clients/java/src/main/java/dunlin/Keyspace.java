@@ -238,7 +238,11 @@ public sealed class Keyspace permits Dunlin {
     return tryLock(name, lease, Time.FOREVER).orElseThrow();
   }
 
-  /** Acquires a lock, or returns nothing if it is still taken after {@code wait}. */
+  /**
+   * Acquires a lock, or returns nothing if it is still taken after {@code wait}. To take over from
+   * a crashed holder, {@code wait} must exceed that holder's lease. Shorter waits do not add up,
+   * and succeed only 20 s after the lease.
+   */
   public Optional<Lock> tryLock(String name, Duration lease, Duration wait) {
     return Lock.acquire(scope, name, lease, wait);
   }
