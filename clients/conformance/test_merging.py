@@ -1,5 +1,6 @@
 """Maps and sets."""
 
+import time
 from collections.abc import Iterator
 from typing import Any
 
@@ -51,6 +52,26 @@ def test_each_item_has_its_own_ttl(db: Driver) -> None:
     db("put", map="m", key="b", value="v")
     db("add", set="s", key="a", ttl=60_000)
     assert [bool(it["expires_at_millis"]) for it in db("scan", prefix="")] == [True, False, True]
+
+
+@pytest.mark.parametrize("kind", ["map", "set"])
+def test_a_superseded_removal_is_reported(
+    db: Driver, keyspace: Keyspace, proxy: Proxy, kind: str
+) -> None:
+    def overtake(request: Request) -> None:
+        if request.is_write:
+            time.sleep(0.1)
+            keyspace.put(f"c/{kind}/k", "", level="all")
+            # A node takes a more recent version for a concurrent write.
+            time.sleep(0.1)
+
+    db("superseded")
+    db("remove", **{kind: "c"}, key="k", level="one")
+    assert db("superseded") is False
+    proxy.intercept = overtake
+    db("remove", **{kind: "c"}, key="k", level="one")
+    assert db("superseded") is True
+    assert items(db, **{kind: "c"}) == [b"k"]
 
 
 def test_a_large_map_is_listed_and_deleted_in_pages(db: Driver, keyspace: Keyspace) -> None:

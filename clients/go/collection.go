@@ -58,6 +58,11 @@ func (c collection) Remove(ctx context.Context, item string) error {
 	return c.view.Delete(ctx, item)
 }
 
+// RemoveWith is like Remove, but takes options such as [Superseded].
+func (c collection) RemoveWith(ctx context.Context, item string, options ...Option) error {
+	return c.view.Delete(ctx, item, options...)
+}
+
 // Items is like [Client.Scan], with the fields or members as keys. They ascend by default.
 func (c collection) Items(ctx context.Context, options ScanOptions) iter.Seq2[Entry, error] {
 	return c.view.Scan(ctx, options)

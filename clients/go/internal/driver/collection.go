@@ -8,7 +8,7 @@ import (
 )
 
 type collection interface {
-	Remove(context.Context, string) error
+	RemoveWith(context.Context, string, ...dunlin.Option) error
 	Items(context.Context, dunlin.ScanOptions) iter.Seq2[dunlin.Entry, error]
 	Watch(context.Context, dunlin.WatchOptions) (*dunlin.Watch, error)
 	Delete(context.Context) (int, error)
@@ -30,7 +30,7 @@ func (d *driver) inCollection(ctx context.Context, db *dunlin.Client, c command)
 	case "contains":
 		return s.Contains(ctx, key)
 	case "remove":
-		return nil, either.Remove(ctx, key)
+		return nil, either.RemoveWith(ctx, key, c.options()...)
 	case "items":
 		return entries(either.Items(ctx, c.scanOptions()))
 	case "delete":

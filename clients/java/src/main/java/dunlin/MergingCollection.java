@@ -25,6 +25,16 @@ public abstract sealed class MergingCollection permits MergingMap, MergingSet {
     view.delete(item);
   }
 
+  /** Removes a field or member, with options such as {@link Option#superseded}. */
+  public void remove(Bytes item, Option... options) {
+    view.delete(item, options);
+  }
+
+  /** Removes a text field or member, with options. */
+  public void remove(String item, Option... options) {
+    view.delete(item, options);
+  }
+
   /** Returns a lazy, sorted stream of entries whose keys are the fields or members. */
   public Stream<Entry> items() {
     return items(Scan.all());

@@ -97,7 +97,7 @@ record Command(JsonObject json) {
   private Option option(String name) {
     return switch (name) {
       case "op" ->
-          text(name).matches("put|delete|upload|add") ? Option.superseded(SUPERSEDED) : null;
+          text(name).matches("put|delete|upload|add|remove") ? Option.superseded(SUPERSEDED) : null;
       case "ttl" -> number(name, 0) == 0 ? Option.noTtl() : Option.ttl(time(name, 0));
       case "ttl_if_new" -> Option.ttlIfNew(time(name, 0));
       case "keep_ttl" -> flag(name) ? Option.keepTtl() : null;

@@ -207,7 +207,7 @@ public final class Driver {
       case "items" -> it.items(command.scan()).map(Driver::entry).toList();
       case "delete" -> it.delete();
       case "remove" -> {
-        it.remove(key);
+        it.remove(key, command.options());
         yield null;
       }
       default -> {
