@@ -52,6 +52,17 @@ def test_a_failed_condition_returns_its_value(db: Driver) -> None:
     assert db.ask("transact", items=checks)["error"]["current_values"] == {}
 
 
+def test_failed_conditions_return_the_largest_values(db: Driver) -> None:
+    """JSON takes six bytes for each byte of these. Python sends a small request on another path."""
+    keys, value = [f"{it:\1>1000}" for it in range(100)], bytes(5000)
+    assert all(map(ok, db("batch", items=[command("put", key=it, value=value) for it in keys])))
+    for count in 45, 100:
+        checks = [command("check", key=it, if_absent=True) for it in keys[:count]]
+        answer = db.ask("transact", items=checks, return_current=True, timeout=30_000)
+        assert refusal(answer) == "PRECONDITION_FAILED"
+        assert [it["value"] for it in answer["error"]["current_values"].values()] == [value] * count
+
+
 def test_a_check_needs_a_condition(db: Driver, keyspace: Keyspace) -> None:
     items = [command("check", key="c", if_present=False), command("put", key="a", value="")]
     assert db.refusal("transact", items=items) == "INVALID_ARGUMENT"

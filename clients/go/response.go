@@ -11,6 +11,9 @@ import (
 // maxReplyBytes limits a response that contains no values.
 const maxReplyBytes = 64 << 10
 
+// maxProblemBytes fits the 512 KiB of values of a failed transaction, at six bytes of JSON for one.
+const maxProblemBytes = 4 << 20
+
 type response struct {
 	*http.Response
 	ctx      context.Context
@@ -100,7 +103,7 @@ func (r *response) decode(mediaType string, into any, maxBytes int64) *failure {
 // refusal classifies a response with an error status.
 func (r *response) refusal() *failure {
 	var body json.RawMessage
-	if f := r.decode("application/problem+json", &body, maxReplyBytes); f != nil {
+	if f := r.decode("application/problem+json", &body, maxProblemBytes); f != nil {
 		return f
 	}
 	var p problem

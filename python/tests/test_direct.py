@@ -73,7 +73,7 @@ def test_a_value_without_a_length_is_checked_against_its_size(db: dunlin.Client)
 
 
 def test_a_bad_response_is_an_error_and_nothing_is_resent(get: Any) -> None:
-    endless = b"HTTP/1.1 500 Error\r\n\r\n" + bytes(2 << 20)
+    endless = b"HTTP/1.1 500 Error\r\n\r\n" + bytes(5 << 20)
     for bad in (b"", OK[:20], OK[:-1], CHUNKED[:-5], OK + OK, b"-ERR\r\n", endless):
         server = Server([OK, bad], [OK])
         get(server)

@@ -34,7 +34,8 @@ MAX_IDLE = 64
 IDLE_SECONDS = 60
 # A body of this size fits into the socket's buffer, so sending needs no flow control.
 _BUFFER_BYTES = 64 << 10
-_MAX_HEAD_OR_ERROR_BYTES = 1 << 20
+# A failed transaction returns up to 512 KiB of values, and JSON may take six bytes for one.
+_MAX_HEAD_OR_ERROR_BYTES = 4 << 20
 
 
 @lru_cache(1024)

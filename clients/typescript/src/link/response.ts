@@ -3,6 +3,8 @@ import { fromJson, VERSION } from "../encoding.js";
 import { Failure, isAmbiguous, Silence, type Problem } from "./retry.js";
 
 const SMALL_JSON_BYTES = 64 << 10;
+/** A failed transaction returns up to 512 KiB of values, and JSON may take six bytes for one. */
+const MAX_PROBLEM_BYTES = 4 << 20;
 /** A buffered body has stalled if it delivers less than this per timeout. */
 const PROGRESS_BYTES = 16 << 10;
 
@@ -76,7 +78,7 @@ export class Response {
   /** Reads the error of an unsuccessful response. */
   async failure(): Promise<Failure> {
     if (!this.header("content-type")?.startsWith("application/problem+json")) return this.foreign();
-    const problem = await this.json<Problem>("code");
+    const problem = await this.json<Problem>("code", MAX_PROBLEM_BYTES);
     const isDunlin = typeof problem.code === "string" && typeof problem.detail === "string";
     const isUnclear = problem.in_doubt === undefined && isAmbiguous(this.status);
     return isDunlin && !isUnclear ? Failure.problem(problem) : this.foreign();

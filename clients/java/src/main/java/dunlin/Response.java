@@ -24,6 +24,9 @@ final class Response implements BodySubscriber<Response>, AutoCloseable {
   static final int MAX_ARRAY_BYTES = Integer.MAX_VALUE - 8;
   static final int SMALL_JSON_BYTES = 64 << 10;
 
+  /** A failed transaction returns up to 512 KiB of values, and JSON may take six bytes for one. */
+  private static final int MAX_PROBLEM_BYTES = 4 << 20;
+
   /** A transfer that moves less than this within its timeout has stalled. */
   private static final int PROGRESS_BYTES = 4096;
 
@@ -149,7 +152,7 @@ final class Response implements BodySubscriber<Response>, AutoCloseable {
   Failure failure() {
     try {
       if (isProblem(headers)) {
-        Json json = json(SMALL_JSON_BYTES);
+        Json json = json(MAX_PROBLEM_BYTES);
         if (json.has("in_doubt") || !Failure.isAmbiguous(status)) {
           return Failure.problem(json);
         }
