@@ -353,23 +353,34 @@ def test_a_write_is_settled_after_a_swap(
 
 @pytest.mark.parametrize("op", ["update", "update_many"])
 def test_settling_an_id_from_after_the_swap_leaves_the_other_keyspace_alone(
-    db: Driver, swap: Swap, keyspace: Keyspace, restored: Keyspace, proxy: Proxy, op: str
+    db: Driver,
+    swap: Swap,
+    http: httpx.Client,
+    keyspace: Keyspace,
+    restored: Keyspace,
+    proxy: Proxy,
+    op: str,
 ) -> None:
     """Without its pin, such a write would be valid in the new keyspace."""
+    # The read is recorded ahead of the call, because a swap may outlast the call's timeout.
+    url, gets = f"/v1/kv/{keyspace.name}", {"items": [{"op": "get", "key": "a"}]}
+    read = http.get(f"{url}/a") if op == "update" else http.post(f"{url}:transact", json=gets)
+    lines = [f"{it}: {read.headers[it]}" for it in ("content-type", "dunlin-keyspace-id")]
+    swap(keyspace, restored)
+    # This makes the front ends learn of the rename.
+    for node in proxy.urls:
+        httpx.get(node + url, trust_env=False)
 
-    def swap_after_the_read(request: Request) -> bytes | None:
-        if "/kv/" not in request.target or request.raw.endswith(b'{"items":[]}'):
-            return None
-        proxy.intercept = lambda it: response(502) if is_change(it) else None
-        body = request.raw.partition(b"\r\n\r\n")[2]
-        url, headers = request.node.url + request.target, request.headers
-        read = httpx.request(request.method, url, headers=headers, content=body, trust_env=False)
-        swap(keyspace, restored)
-        names = "content-type", "dunlin-keyspace-id"
-        lines = [f"{it}: {read.headers[it]}" for it in names]
-        return response(read.status_code, *lines, body=read.text)
+    def read_before_the_swap(request: Request) -> bytes | None:
+        if is_change(request):
+            return response(502)
+        if "/hello/" in request.target:
+            # Python pins this request too, and would fail before its write has an id.
+            request.raw = re.sub(rb"dunlin-keyspace-id: .*\n", b"", request.raw)
+        is_read = request.target.startswith((f"{url}/a", f"{url}:transact"))
+        return response(read.status_code, *lines, body=read.text) if is_read else None
 
-    proxy.intercept = swap_after_the_read
+    proxy.intercept = read_before_the_swap
     assert db.is_in_doubt(db.ask(op, **IN_DOUBT[op], timeout=3000))
     proxy.intercept = lambda _: None
     assert not db.ask("settle").get("ok")
