@@ -208,6 +208,10 @@ class Interpreter:
             case "settle":
                 assert isinstance(_last_error, dunlin.OutcomeUnknown)
                 return await db.settle(_last_error)
+            case "settle_result":
+                assert isinstance(_last_error, dunlin.OutcomeUnknown)
+                written = await db.settle_result(_last_error)
+                return written and {"version": written.version, "sum": _sum(written.number)}
             case "clock":
                 return time.time_ns() // 1_000_000
             case "attempts":

@@ -158,6 +158,19 @@ def test_update_keeps_the_ttl_on_request(db: Driver, keyspace: Keyspace) -> None
         assert (db("get", key="k")["value"], hours_left(db, "k")) == (b"abc", 5)
 
 
+def test_an_update_to_the_same_value_sets_the_ttl(db: Driver, keyspace: Keyspace) -> None:
+    keyspace.alter(ttl="5h")
+    for ttl in (HOUR, 0):
+        db("put", key="k", value="a", ttl=ttl)
+        expiry = db("get", key="k")["expires_at_millis"]
+        db("update", key="k", value="", keep_ttl=True)
+        db("update_many", items=[command("get", key="k"), command("append", key="j", value="x")])
+        assert db("get", key="k")["expires_at_millis"] == expiry
+        db("update", key="k", value="")
+        assert db("get", key="k")["expires_at_millis"] != expiry
+        assert hours_left(db, "k") == 5
+
+
 def test_a_call_can_name_another_keyspace(db: Driver, keyspace: Keyspace) -> None:
     db.connect(keyspace="missing")
     assert db.refusal("get", key="k") == "UNKNOWN_KEYSPACE"

@@ -192,6 +192,26 @@ def test_a_session_reads_its_writes_at_a_lagging_node(
         assert other("get", key=key, **session)["value"] == b"v"
 
 
+@pytest.mark.parametrize("op", ["incr", "transact"])
+def test_a_session_reads_a_write_that_it_has_settled(
+    db: Driver, other: Driver, cluster: Cluster, outages: Faults, op: str
+) -> None:
+    db.connect(urls=cluster.urls[:1])
+    other.connect(urls=cluster.urls[2:])
+    fields: dict[str, Any] = {"key": "k", "by": "1"}
+    fields = {"items": [command("incr", **fields)]} if op == "transact" else fields
+    db("session", name="s")
+    db("delete", key="warm-up", session="s")
+    assert other("get", key="k", level="all") is None
+    outages.lag(3, by=60)
+    with outages.lose_reply(only="writes"):
+        assert db.is_in_doubt(db.ask(op, **fields, session="s", timeout=2000))
+    version = db("settle", session="s")
+    other("session", name="s", token=db("session_token", name="s"))
+    assert other("get", key="k", level="one") is None
+    assert (other("get", key="k", session="s") or {}).get("version") == version is not None
+
+
 def test_a_session_passes_on_its_latest_token(db: Driver, proxy: Proxy) -> None:
     session = {"session": "s", "level": "session"}
     db("session", name="s")

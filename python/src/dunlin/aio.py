@@ -101,6 +101,7 @@ class AsyncClient(BaseClient):
     update = _method(operations.update)
     new_idempotency_key = _method(operations.new_idempotency_key)
     settle = _method(operations.settle)
+    settle_result = _method(operations.settle_result)
     batch = _method(operations.batch)
     transact = _method(transactions.transact)
     update_many = _method(transactions.update_many)

@@ -95,6 +95,8 @@ class OutcomeUnknown(DunlinError):
     """The code, if this call was refused. Another with its idempotency key may have succeeded."""
     _last: DunlinError | None = None
     """The error of the last attempt."""
+    _request: tuple[str, Mapping[str, Any]] | None = None
+    """The verb and JSON of an increment or a transaction, whose outcome lacks some results."""
 
 
 class LockTaken(DunlinError):

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import errno
 import inspect
+import json
 import os
 from collections.abc import AsyncIterable, Callable, Iterable, Mapping, Set
 from contextlib import suppress
@@ -25,8 +26,9 @@ from .forms import Key, Level, Ttl, Value
 from .io import Io
 from .link import Backoff
 from .scan import Range, Scan, ScanOptions, ranged
-from .scope import ONE_CONDITION, Scope, fits_headers
+from .scope import JSON, ONE_CONDITION, Scope, fits_headers
 from .sources import PART_BYTES, File, Parts
+from .trial import Trial
 
 FilePath = str | os.PathLike[str]
 
@@ -159,6 +161,7 @@ async def update(
     and `ConditionFailed` is raised if conflicts continue until the timeout. The value keeps its
     attributes, and expires after `ttl`, or else after the keyspace's default TTL. With `keep_ttl`,
     an existing value keeps its expiry time or its lack of one, and `ttl` applies only to a new one.
+    Only then is a value that stays the same not written.
     """
     key, io, backoff = forms.checked_key(key), scope.link.io, Backoff(0.004)
     end = io.now() + scope.timeout - (scope.queued.seconds if scope.queued else 0)
@@ -166,7 +169,7 @@ async def update(
         old = await scope.entry(key, "serial")
         made = change(None if old is None else old.value)
         new = None if made is None else forms.value_bytes(made)
-        if new == (None if old is None else old.value) and (ttl is None or keep_ttl or new is None):
+        if new == (None if old is None else old.value) and (keep_ttl or new is None):
             return new
         if old is None:
             item = op.put(key, new or b"", ttl=ttl, if_absent=True)
@@ -206,7 +209,37 @@ async def settle(scope: Scope, doubt: OutcomeUnknown) -> str | None:
 
     Call it within two minutes of the write. Raises `OutcomeUnknown` if the outcome stays unknown.
     For a transaction, it returns the highest version among the results.
+    A session covers the write once that session has settled it.
     """
+    version = await _outcome(scope, doubt)
+    if version and not doubt.key and scope.session_at(None):
+        # Nodes of release 0.1.2 return no session token with the outcome of a transaction.
+        await _replay(scope, doubt)
+    return version
+
+
+async def settle_result(scope: Scope, doubt: OutcomeUnknown) -> Written | None:
+    """Like `settle`, but also returns an increment's sum as `number`, if the cluster knows it."""
+    if (version := await settle(scope, doubt)) is None:
+        return None
+    return Written(version, (await _replay(scope, doubt)).get("number") if doubt.key else None)
+
+
+async def _replay(scope: Scope, doubt: OutcomeUnknown) -> dict[str, Any]:
+    """Returns the response to a write that is known to be applied. Any other might apply now."""
+    if doubt._request is None or doubt.idempotency_key is None:
+        return {}
+    (verb, fields), scope = doubt._request, scope.begin(doubt.keyspace)
+    scope.pin.fix(doubt.keyspace_id)
+    request = scope.request("POST", f":{verb}", None)
+    request.headers, request.body = JSON, json.dumps(fields).encode()
+    trial = Trial(scope.pin, doubt.key, True, doubt.idempotency_key, is_callers_id=True)
+    with suppress(DunlinError):
+        return dict((await scope.attempts().ask(request, trial)).json())
+    return {}
+
+
+async def _outcome(scope: Scope, doubt: OutcomeUnknown) -> str | None:
     if (op_id := doubt.idempotency_key or doubt.operation_id) is None:
         raise doubt
     try:

@@ -162,12 +162,14 @@ class Scope:
         if op_id is not None:
             if not (op_id.isascii() and op_id.isprintable() and op_id == op_id.strip()):
                 raise invalid("`idempotency_key` must be a UUID of version 7")
-            return Trial(self.pin, item.key, True, op_id, is_callers_id=True)
+            return Trial(self.pin, item.key, True, op_id, is_callers_id=True, item=item)
         total = math.inf if size is None else size + len(item.value or b"")
         if total > _MAX_BYTES_WITH_ID:
             return Trial(self.pin, item.key, True)
         is_plain = self.is_plain(self.level_of(level, item.is_serial), item.is_serial)
-        return Trial(self.pin, item.key, True, takes_op_id=not is_plain, takes_write_id=is_plain)
+        return Trial(
+            self.pin, item.key, True, takes_op_id=not is_plain, takes_write_id=is_plain, item=item
+        )
 
     async def _send(self, request: Request, item: Item, trial: Trial) -> Answer:
         is_chosen = item.is_serial or trial.is_callers_id or "consistency" in request.query

@@ -40,7 +40,8 @@ async def _send(
         trial = Trial(scope.pin, "", False)
     else:
         # `settle` recognizes a transaction by its empty key.
-        trial = scope.trial(Item("transact", "", None, {}, is_serial=True), None, op_id)
+        whole = Item("transact", "", None, {"items": sent}, is_serial=True)
+        trial = scope.trial(whole, None, op_id)
     return list((await scope.attempts().ask(request, trial)).json()["results"])
 
 

@@ -6,6 +6,7 @@ from dataclasses import dataclass
 from enum import Enum, auto
 
 from ..errors import DunlinError, OutcomeUnknown, Unavailable, error_of
+from ..op import Item
 from .clock import WriteId
 from .pin import Pin
 
@@ -43,6 +44,7 @@ class Trial:
     doubt: OutcomeUnknown | None = None
     """The latest error after which the write may take effect."""
     error: DunlinError | None = None
+    item: Item | None = None
 
     @property
     def lacks_id(self) -> bool:
@@ -132,4 +134,6 @@ class Trial:
         unknown.keyspace_changed = self.error.keyspace_changed
         unknown.operation_id, unknown._last = self.doubt.operation_id, self.error
         unknown.__cause__ = self.error.__cause__
+        if (item := self.item) and item.op in ("incr", "transact"):
+            unknown._request = item.op, item.json() if item.key else item.fields
         return unknown
