@@ -19,8 +19,8 @@ class Language:
     """Parts of the names of tests whose rules the client does not follow."""
 
 
-def _thin(name: str) -> Language:
-    return Language(name, (_HERE.parents[1] / "target/clients" / name / "driver",))
+def _thin(name: str, *skips: str) -> Language:
+    return Language(name, (_HERE.parents[1] / "target/clients" / name / "driver",), skips=skips)
 
 
 PYTHON = Language(
@@ -29,8 +29,14 @@ PYTHON = Language(
     # Earlier releases of the package have promised both.
     default_put_is_serial=True,
     in_doubt_codes=("OUTCOME_UNKNOWN", "TIMEOUT"),
-    # It supports old nodes, and detects a stale watch on its own. It settles by `?outcome=`,
-    # whose response has no sum.
-    skips=("only_old_nodes", "after_a_failure_event", "the_same_codes", "settling_reports_the_sum"),
+    # It supports old nodes, and detects a stale watch on its own. `close` cancels no call.
+    skips=("only_old_nodes", "after_a_failure_event", "the_same_codes", "closing_cancels"),
 )
-LANGUAGES = [PYTHON, _thin("typescript"), _thin("go"), _thin("java")]
+LANGUAGES = [
+    PYTHON,
+    _thin("typescript"),
+    # An empty `End` is the zero value, which means that there is none.
+    _thin("go", "an_empty_end"),
+    # Only an interrupt can end the caller's read of its `InputStream`.
+    _thin("java", "closing_cancels"),
+]

@@ -63,6 +63,11 @@ def test_scan_bounds(db: Driver, keyspace: Keyspace) -> None:
     assert not db("scan", prefix="a", keys_only=True)[0].get("value")
 
 
+def test_no_key_precedes_an_empty_end(db: Driver, keyspace: Keyspace) -> None:
+    keyspace.put("k", "v")
+    assert db("scan", end="") == db("scan", prefix="k", end="", limit=1, reverse=True) == []
+
+
 def test_a_scan_fetches_omitted_values(db: Driver, keyspace: Keyspace) -> None:
     values = {b"k1": b"", b"k2": random.randbytes(300_000), b"k3": b"small"}
     for key, value in values.items():

@@ -1,6 +1,7 @@
 """Streamed uploads and downloads."""
 
 import hashlib
+import os
 import random
 from collections.abc import Iterator
 from contextlib import closing
@@ -95,6 +96,14 @@ def test_an_upload_with_a_foreign_success_is_in_doubt(db: Driver, proxy: Proxy, 
     fill(path, 300_000)
     proxy.intercept = lambda it: response(200) if it.is_write else None
     assert db.is_in_doubt(db.ask("upload", key="k", path=path, timeout=2000))
+
+
+def test_closing_cancels_a_stalled_upload(db: Driver, keyspace: Keyspace, path: str) -> None:
+    os.mkfifo(path)
+    with open(path, "r+b", buffering=0) as pipe:
+        pipe.write(b"start")
+        db.refusal("upload", key="k", path=path, close_after=200)
+    assert keyspace.contents() == {}
 
 
 def test_a_put_of_over_16_mib_is_sent_once_without_an_id(db: Driver, proxy: Proxy) -> None:

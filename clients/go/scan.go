@@ -29,6 +29,7 @@ const (
 type ScanOptions struct {
 	Prefix string
 	// Start is the inclusive lower bound, and End the exclusive upper bound, in either order.
+	// An empty End means no upper bound, so check one that is computed.
 	Start, End string
 	Order      Order
 	// Limit is the maximum number of entries, or 0 for all.

@@ -19,7 +19,7 @@ export async function upload(
   }
   const chunks = buffers(source);
   try {
-    const head = await abortable(readHead(chunks), options.signal);
+    const head = await abortable(abortable(readHead(chunks), scope.link.closed), options.signal);
     const mutation = new Mutation({ ...options, op: "put", key, value: head });
     if (head.length <= SMALL_VALUE_BYTES) {
       return await Call.run(scope, options, (call) => write(call, mutation));

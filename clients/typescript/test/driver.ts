@@ -20,6 +20,7 @@ interface Command extends Partial<
   return_current?: boolean;
   traceparent?: string;
   max_calls?: number;
+  close_after?: number;
   ttl_if_new?: number;
   resume?: string;
   name: string;
@@ -214,6 +215,7 @@ async function run(command: Command): Promise<unknown> {
       return entries;
     }
     case "upload":
+      if (command.close_after) setTimeout(() => void client?.close(), command.close_after);
       return db.upload(key, createReadStream(command.path), options);
     case "download": {
       const found = await db.download(key, {

@@ -31,6 +31,7 @@ type command struct {
 	By, Min, Max *int64          `json:",string"`
 	CertKey      string          `json:"cert_key"`
 	CancelAfter  *millis         `json:"cancel_after"`
+	CloseAfter   *millis         `json:"close_after"`
 	IfVersion    *dunlin.Version `json:"if_version"`
 	IfValue      []byte          `json:"if_value"`
 	IfAbsent     bool            `json:"if_absent"`

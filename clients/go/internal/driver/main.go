@@ -91,6 +91,9 @@ func (d *driver) run(c command) (any, error) {
 			return nil, err
 		}
 		defer file.Close()
+		if c.CloseAfter != nil {
+			time.AfterFunc(c.CloseAfter.duration(), func() { db.Close() })
+		}
 		return db.Upload(ctx, key, file, c.options()...)
 	case "download":
 		return download(ctx, db, c)

@@ -17,7 +17,9 @@ export class Link {
   /** Releases locks and ends watches when the client closes. */
   readonly cleanups = new Set<() => unknown>();
   #preferred: number;
-  #isClosed = false;
+  readonly #closing = new AbortController();
+  /** Aborts once the client is closed. */
+  readonly closed: AbortSignal = this.#closing.signal;
 
   constructor(readonly settings: Settings) {
     this.slots = new Semaphore(settings.maxCalls);
@@ -50,12 +52,12 @@ export class Link {
   /** Returns the error of a call that must not continue. */
   interruption(signal?: AbortSignal): DunlinError | undefined {
     if (signal?.aborted) return cancelled(signal);
-    return this.#isClosed ? new DunlinError("CANCELLED", "the client is closed") : undefined;
+    return this.closed.aborted ? new DunlinError("CANCELLED", "the client is closed") : undefined;
   }
 
   async close(): Promise<void> {
     await Promise.allSettled([...this.cleanups].map((cleanup) => cleanup()));
-    this.#isClosed = true;
+    this.#closing.abort(new Error("the client is closed"));
     this.transport.close();
   }
 }

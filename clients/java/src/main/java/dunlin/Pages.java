@@ -30,6 +30,10 @@ final class Pages extends Spliterators.AbstractSpliterator<Entry> {
 
   @Override
   public boolean tryAdvance(Consumer<? super Entry> action) {
+    // A node treats an empty end as unbounded, but no key sorts before it.
+    if (Bytes.EMPTY.equals(scan.params.get("end"))) {
+      return false;
+    }
     while (count < scan.limit) {
       if (page != null && page.hasNext()) {
         Listed next = page.next();

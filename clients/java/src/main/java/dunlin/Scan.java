@@ -34,7 +34,7 @@ public final class Scan {
     return with("start", key);
   }
 
-  /** Sets the exclusive upper bound. */
+  /** Sets the exclusive upper bound. An empty one selects no key. */
   public Scan end(Bytes key) {
     return with("end", key);
   }
