@@ -223,6 +223,12 @@ impl Client {
         self.core.names().version()
     }
 
+    /// Returns the last epoch in which a replica was lost, or 0, as of the client's topology.
+    #[doc(hidden)]
+    pub fn last_loss(&self) -> Epoch {
+        self.core.names().last_loss()
+    }
+
     /// Asks a node for how many milliseconds the keyspaces keep deleted keys, and for its epoch.
     #[doc(hidden)]
     pub async fn kept(&self) -> Result<(Epoch, BTreeMap<KeyspaceId, u64>), Error> {

@@ -23,6 +23,7 @@ pub(crate) struct Names {
 #[serde(default)]
 struct Extension {
     version: Option<Version>,
+    losses: BTreeMap<dunlin_protocol::NodeId, Epoch>,
     renamed: BTreeMap<KeyspaceId, Epoch>,
     former_names: Vec<FormerName>,
     levels: BTreeMap<KeyspaceId, DefaultLevels>,
@@ -47,6 +48,17 @@ impl Names {
 
     pub(crate) fn version(&self) -> Version {
         self.extension.version.unwrap_or(Version::OLDEST)
+    }
+
+    pub(crate) fn last_loss(&self) -> Epoch {
+        if self.version() < Version::WITNESSES {
+            // The cluster records no losses, so any move may be one.
+            let all = self.topology.assignments.iter();
+            let moves = all.flat_map(|it| &it.partitions).map(|it| it.number);
+            return moves.max().unwrap_or_default();
+        }
+        let losses = self.extension.losses.values();
+        losses.max().copied().unwrap_or_default()
     }
 
     pub(crate) fn settings(&self) -> &ClusterSettings {

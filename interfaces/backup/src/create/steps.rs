@@ -116,6 +116,7 @@ impl Backup {
             service: survey.service.clone(),
             cors: ids.iter().filter_map(cors).collect(),
             epoch,
+            last_loss: (survey.last_loss, self.client.last_loss()),
         }
     }
 

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dunlin_client::{Keyspace, KeyspaceId, Millis, Retries, Status, Topology};
-use dunlin_protocol::{Member, Tokens};
+use dunlin_protocol::{Epoch, Member, Tokens};
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use serde_bytes::ByteBuf;
@@ -26,6 +26,7 @@ pub(super) struct Survey {
     pub(super) tokens: Option<ByteBuf>,
     pub(super) service: Option<Service>,
     pub(super) topology: Arc<Topology>,
+    pub(super) last_loss: Epoch,
     pub(super) keyspaces: Vec<Keyspace>,
     /// What the run skips. Its passes add to this.
     pub(super) failed: Vec<Failed>,
@@ -98,6 +99,7 @@ impl Backup {
             tokens,
             service,
             topology,
+            last_loss: self.client.last_loss(),
             keyspaces,
             failed,
         })

@@ -50,6 +50,10 @@ pub(crate) struct Manifest {
     /// The epoch of the topology by which it began. 0 before 0.1.3.
     #[serde(default)]
     pub(crate) epoch: Epoch,
+    /// The epoch of the cluster's last lost replica, when the run began and when it ended. 0 if
+    /// there was none, and before 0.1.3.
+    #[serde(default)]
+    pub(crate) last_loss: (Epoch, Epoch),
 }
 
 /// What a cluster has beside its keyspaces and tokens.

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use dunlin_protocol::{KeyspaceId, Millis, Stamp};
+use dunlin_protocol::{Epoch, KeyspaceId, Millis, Stamp};
 use futures_util::StreamExt;
 
 use super::Retention;
@@ -36,6 +36,7 @@ struct Contents {
     is_provisional: bool,
     /// For each keyspace that may have lost writes, the last run that found this.
     losses: BTreeSet<(KeyspaceId, Stamp)>,
+    last_loss: (Epoch, Epoch),
 }
 
 impl Contents {
@@ -48,6 +49,7 @@ impl Contents {
             losses: (saved.clone())
                 .filter_map(|it| Some((it.id, it.loss?)))
                 .collect(),
+            last_loss: manifest.map(|it| it.last_loss).unwrap_or_default(),
             saved: saved
                 .map(|it| (it.id, (it.name.clone(), it.origin)))
                 .collect(),
@@ -117,6 +119,7 @@ impl History {
         };
         self.apply_rules(retention, newest.ended, &mut kept);
         self.keep_before_losses(retention.present(newest.ended), &mut kept);
+        self.keep_around_recorded_losses(retention.present(newest.ended), &mut kept);
         self.keep_named(&mut kept);
         self.keep_fullest(&mut kept);
         self.keep_last_good(&mut kept);
@@ -201,10 +204,32 @@ impl History {
             };
             let after = self.select(&|it| it.losses.contains(loss)).pop();
             for run in after.into_iter().chain([before]) {
-                kept.entry(run).or_insert_with(|| {
-                    format!("before or after the loss or rollback of a replica that run {found} has found, for a week")
-                });
+                kept.entry(run).or_insert_with(|| around_loss(*found));
             }
+        }
+    }
+
+    /// Does the same for the losses that the topology records. A pass misses them if it is a full
+    /// one, or has never read from the lost nodes. The record names no keyspace, so all count.
+    fn keep_around_recorded_losses(&self, now: Millis, kept: &mut Kept) {
+        let mut last = BTreeMap::<KeyspaceId, (RunName, Epoch)>::new();
+        for (run, contents) in self.0.iter().rev() {
+            let (at_start, at_end) = contents.last_loss;
+            let is_recent = at_end > Epoch(0) && now.since(run.ended) < GRACE;
+            last.retain(|id, (before, known)| {
+                // The loss may have taken the whole keyspace. A damaged manifest shows nothing.
+                let is_next = contents.saved.contains_key(id)
+                    || contents.choice == Choice::All
+                        && !contents.saved.is_empty()
+                        && contents.skipped.iter().all(|it| it.id != Some(*id));
+                if is_next && is_recent && *known != at_end {
+                    for it in [*before, *run] {
+                        kept.entry(it).or_insert_with(|| around_loss(run.id));
+                    }
+                }
+                !is_next
+            });
+            last.extend(contents.saved.keys().map(|id| (*id, (*run, at_start))));
         }
     }
 
@@ -277,6 +302,12 @@ impl History {
         }
         kept.extend(added);
     }
+}
+
+fn around_loss(found: Stamp) -> String {
+    format!(
+        "before or after the loss or rollback of a replica that run {found} has found, for a week"
+    )
 }
 
 #[cfg(test)]

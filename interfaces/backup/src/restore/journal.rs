@@ -7,6 +7,7 @@ use std::sync::{Mutex, PoisonError};
 
 use bytes::Bytes;
 use dunlin_client::{Client, KeyspaceId, Millis, Stamp};
+use dunlin_protocol::Epoch;
 use dunlin_protocol::system::RESTORES;
 use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
@@ -33,6 +34,10 @@ pub(super) struct Entry {
     pub(super) keyspace: Option<KeyspaceId>,
     /// All partitions of the backup below this one are restored.
     pub(super) next: u32,
+    /// The epoch of the cluster's last lost replica when the load began. A later loss may have
+    /// taken restored keys.
+    #[serde(default)]
+    pub(super) last_loss: Epoch,
     pub(super) is_done: bool,
     /// Whether keys or settings are still missing, even if an operator has renamed the keyspace.
     #[serde(default)]

@@ -239,6 +239,7 @@ impl Restore {
             prefix: self.options.prefix.to_vec().into(),
             keyspace: usable.and_then(|it| it.keyspace),
             next: usable.map_or(0, |it| it.next),
+            last_loss: usable.map(|it| it.last_loss).unwrap_or_default(),
             began: usable.map(|it| it.began.unwrap_or(it.attempt.id)),
             skipped_by: source.skipped_by,
             is_done: start == Start::Done,

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use dunlin_client::{Stamp, Status};
-use dunlin_protocol::{ClusterSetting, Tokens};
+use dunlin_protocol::{ClusterSetting, Tokens, abridge};
 
 use super::load::Load;
 use super::wave::waves;
@@ -22,7 +22,8 @@ impl Restore {
     ///
     /// # Errors
     /// Fails if the backup is damaged, or if the cluster cannot take a write for a minute. A
-    /// keyspace that is not whole keeps its temporary name.
+    /// keyspace that is not whole keeps its temporary name. Fails with `REPLACED` after all steps
+    /// if finished keyspaces may have lost keys meanwhile.
     pub async fn run(self) -> Result<Counts, Error> {
         if self.options.only_tokens {
             Box::pin(self.restore_service()).await?;
@@ -87,12 +88,28 @@ impl Restore {
         let open = Vec::from_iter(self.keyspaces.iter().filter(|it| it.start != Start::Done));
         self.progress.begin(open.len() as u64 * Load::STEPS);
         let throttle = Arc::new(Throttle::new(self.options.bytes_per_second));
+        let done = self.keyspaces.iter().filter(|it| it.start == Start::Done);
+        let mut done = Vec::from_iter(done.map(|it| (it, it.entry.last_loss)));
         for wave in waves(&open) {
-            Box::pin(self.restore_wave(wave, &throttle)).await?;
+            done.extend(Box::pin(self.restore_wave(wave, &throttle)).await?);
         }
         Box::pin(self.restore_service()).await?;
         self.restore_tokens().await?;
+        retry(|| client.refresh_topology()).await?;
         journal::remove(client, self.attempt.id).await?;
+        // Applications may use these by now, so they are not loaded again.
+        let last_loss = client.last_loss();
+        done.retain(|(_, known)| *known != last_loss);
+        if !done.is_empty() {
+            let names = abridge(done.iter().map(|(it, _)| format!("`{}`", it.name)));
+            return Err(Error::Cluster(dunlin_client::Error::Refused {
+                status: Status::Replaced,
+                message: format!(
+                    "the restore has ended, but a replica was lost meanwhile, so keys may be missing from {names}: restore each again with --as, and copy its keys with `dunlin export` and `dunlin import --if-absent`"
+                ),
+                counts: Default::default(),
+            }));
+        }
         Ok(self.progress.counts())
     }
 

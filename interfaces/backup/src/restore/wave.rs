@@ -6,6 +6,7 @@
 use std::sync::Arc;
 
 use dunlin_client::{Client, KeyspaceId, boxed, join_all};
+use dunlin_protocol::Epoch;
 
 use super::journal::{self, Entry};
 use super::load::Load;
@@ -75,11 +76,12 @@ impl Wave<'_> {
 }
 
 impl Restore {
-    pub(super) async fn restore_wave(
+    /// Returns the [last loss](Entry::last_loss) of each keyspace.
+    pub(super) async fn restore_wave<'a>(
         &self,
-        keyspaces: &[&Planned],
+        keyspaces: &[&'a Planned],
         throttle: &Arc<Throttle>,
-    ) -> Result<(), Error> {
+    ) -> Result<Vec<(&'a Planned, Epoch)>, Error> {
         let mut wave = Wave {
             parts: Vec::new(),
             failure: None,
@@ -112,7 +114,8 @@ impl Restore {
             wave.sort_out(results);
             wave.record(&self.client).await?;
         }
-        wave.failure.map_or(Ok(()), Err)
+        let losses = wave.parts.iter().map(|it| (it.planned, it.entry.last_loss));
+        wave.failure.map_or(Ok(losses.collect()), Err)
     }
 
     async fn begin(&self, part: &mut Part<'_>) -> Result<(), Error> {
@@ -133,7 +136,7 @@ impl Restore {
 
     async fn load(&self, part: &mut Part<'_>, throttle: &Arc<Throttle>) -> Result<(), Error> {
         let (planned, client) = (part.planned, &part.client);
-        let load = Load {
+        let mut load = Load {
             client: client.clone(),
             store: self.store.clone(),
             progress: self.progress.clone(),
@@ -141,7 +144,26 @@ impl Restore {
             keeps_present: planned.is_in_place,
             deleted_after: planned.entry.began.filter(|_| planned.is_in_place),
         };
-        Box::pin(load.run(planned, &mut part.entry, self.options.checkpoint_period)).await?;
+        let (entry, period) = (&mut part.entry, self.options.checkpoint_period);
+        let mut has_keys = entry.next > 0;
+        loop {
+            let last_loss = client.last_loss();
+            if std::mem::replace(&mut entry.last_loss, last_loss) != last_loss && has_keys {
+                entry.next = 0;
+                self.progress.note(format!(
+                    "the cluster has lost a replica, so all keys of `{}` are restored again",
+                    planned.name
+                ));
+            }
+            Box::pin(load.clone().run(planned, entry, period)).await?;
+            retry(|| client.refresh_topology()).await?;
+            if client.last_loss() == last_loss {
+                break;
+            }
+            has_keys = true;
+            load.deleted_after = entry.began.filter(|_| planned.is_in_place);
+            self.progress.add_steps(Load::STEPS);
+        }
         retry(|| client.alter_keyspace_with(&part.holder, &planned.fitted.last)).await?;
         part.entry.is_partial = false;
         Ok(())

@@ -9,6 +9,7 @@ mod full_disks;
 mod holds;
 mod interruptions;
 mod keys;
+mod losses;
 mod partial;
 mod promise;
 mod pruning;

@@ -11,7 +11,7 @@ use crate::partial::partial;
 use crate::{SECOND, Shelf, cluster, connect, contents, fill};
 
 /// Prunes, and returns the runs that stay, the oldest first.
-async fn kept(shelf: &Shelf, last: usize, within: Duration) -> Result<Vec<Run>> {
+pub(crate) async fn kept(shelf: &Shelf, last: usize, within: Duration) -> Result<Vec<Run>> {
     let mut retention = Retention::default();
     (retention.last, retention.within) = (last, within);
     prune(&shelf.store, &retention, &Progress::default()).await?;
