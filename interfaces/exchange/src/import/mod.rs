@@ -42,6 +42,8 @@ pub struct ImportOptions {
     pub level: Option<Consistency>,
     /// Whether rows are stored without their conditions.
     pub ignores_conditions: bool,
+    /// Whether keys that have a value stay as they are. The first row of a key then wins.
+    pub keeps_present: bool,
 }
 
 /// What an import has done.
@@ -60,6 +62,8 @@ pub struct Imported {
     pub bad: u64,
     /// Number of rows that were read, including bad rows and rows in flight.
     pub read: u64,
+    /// Number of rows that were left out because their key [has a value](ImportOptions).
+    pub present: u64,
 }
 
 /// What an import tells while it runs.
@@ -130,7 +134,7 @@ pub async fn import(
     reader: impl Iterator<Item = Result<Item, ReadError>> + Send + 'static,
     tell: impl FnMut(Event),
 ) -> Result<Imported, ImportError> {
-    let ignores_conditions = options.ignores_conditions;
+    let (ignores_conditions, last_loss) = (options.ignores_conditions, client.last_loss());
     let mut items = read_ahead(reader.map(move |mut item| {
         if let (Ok(Item::Row(_, row)), true) = (&mut item, ignores_conditions) {
             row.conditions.clear();
@@ -138,7 +142,7 @@ pub async fn import(
         item
     }))?;
     let mut import = Import {
-        store: Store::new(client, options.level),
+        store: Store::new(client, options),
         writes: JoinSet::new(),
         gathered: Vec::new(),
         busy: BTreeMap::new(),
@@ -164,6 +168,10 @@ pub async fn import(
     }
     import.losses.check(&mut import.tell);
     import.drain().await;
+    if client.last_loss() != last_loss {
+        let text = "the cluster has lost a replica meanwhile, and perhaps imported rows: import them again with --if-absent";
+        (import.tell)(Event::Note(Remark::new(0, text.to_owned())));
+    }
     import.failure.map_or(Ok(import.imported), Err)
 }
 
@@ -255,7 +263,7 @@ impl<F: FnMut(Event)> Import<F> {
 
     fn start(&mut self, pending: Pending) {
         self.busy.insert(pending.row.key.clone(), Vec::new());
-        if !Store::is_plain(&pending.row) || self.store.has_expired(&pending.row) {
+        if !self.store.is_plain(&pending.row) || self.store.has_expired(&pending.row) {
             return self.send_single(pending);
         }
         self.gathered.push(pending);
@@ -307,6 +315,9 @@ impl<F: FnMut(Event)> Import<F> {
             pending.superseded.append(&mut waiting);
             waiting = std::mem::take(&mut pending.superseded);
         }
+        if self.store.keeps_present && matches!(stored, Ok(Stored::Yes | Stored::Present)) {
+            self.imported.present += waiting.drain(..).len() as u64;
+        }
         if let Some(mut next) = waiting.pop()
             && !stored.as_ref().is_err_and(|error| !is_about_row(error))
         {
@@ -331,6 +342,7 @@ impl<F: FnMut(Event)> Import<F> {
                 self.imported.bytes += pending.row.value_len;
             }
             Ok(Stored::Expired) => self.imported.expired += 1,
+            Ok(Stored::Present) => self.imported.present += 1,
             Ok(Stored::Lock) => self.imported.locks += 1,
             Err(error) if is_about_row(&error) => {
                 let remark = match line {

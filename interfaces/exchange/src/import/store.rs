@@ -8,18 +8,20 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use bytes::Bytes;
-use dunlin_client::{Client, Consistency, Error, Retries, Write};
+use dunlin_client::{Client, Consistency, Error, Level, Retries, Write};
 use dunlin_protocol::message::Batch;
-use dunlin_protocol::{Status, WHOLE_LEN};
+use dunlin_protocol::{Condition, KeyspaceId, Status, WHOLE_LEN};
 use tokio::io::{AsyncRead, ReadBuf};
 use tokio::sync::mpsc;
 
+use super::ImportOptions;
 use crate::row::{Expiry, Row};
 
 #[derive(Clone)]
 pub(super) struct Store {
     client: Client,
     level: Option<Consistency>,
+    pub(super) keeps_present: bool,
     /// Number of writes that have succeeded.
     successes: Arc<AtomicU64>,
 }
@@ -29,6 +31,8 @@ pub(super) enum Stored {
     Expired,
     /// The row is a lock, or would replace one.
     Lock,
+    /// The key has a value, which is kept.
+    Present,
 }
 
 /// A value whose parts arrive one by one.
@@ -38,17 +42,18 @@ struct Parts {
 }
 
 impl Store {
-    pub(super) fn new(client: &Client, level: Option<Consistency>) -> Self {
+    pub(super) fn new(client: &Client, options: &ImportOptions) -> Self {
         Self {
             client: client.pinned(),
-            level,
+            level: options.level,
+            keeps_present: options.keeps_present,
             successes: Arc::default(),
         }
     }
 
-    /// Returns the client for a row. No pause may lie between the check for a lock and the write.
+    /// Returns the client for a row. No pause may lie between a check of its key and the write.
     fn writer(&self, row: &Row) -> Client {
-        if Client::may_be_lock(row.key.as_bytes()) {
+        if self.keeps_present || Client::may_be_lock(row.key.as_bytes()) {
             self.client.clone()
         } else {
             self.client.background()
@@ -56,8 +61,9 @@ impl Store {
     }
 
     /// Whether a row can be part of a batch.
-    pub(super) fn is_plain(row: &Row) -> bool {
+    pub(super) fn is_plain(&self, row: &Row) -> bool {
         row.value.len() <= Batch::MAX_ITEM_BYTES
+            && !self.keeps_present
             && row.conditions.is_empty()
             && !Client::may_be_lock(row.key.as_bytes())
     }
@@ -81,6 +87,9 @@ impl Store {
 
     /// Stores a row that has all of its value.
     pub(super) async fn whole(&self, row: &Row) -> Result<Stored, Error> {
+        if self.is_upload_needless(row).await {
+            return Ok(Stored::Present);
+        }
         let put = || async {
             if row.value.len() <= WHOLE_LEN {
                 Ok(self.writer(row).put(row.key.to_bytes(), row.value.clone()))
@@ -99,6 +108,9 @@ impl Store {
     ) -> Result<Stored, Error> {
         if let Some(reason) = self.leaves_out(row) {
             return Ok(reason);
+        }
+        if self.is_upload_needless(row).await {
+            return Ok(Stored::Present);
         }
         let present = row.value.clone();
         let write = self.upload(row, Parts { present, later }).await?;
@@ -160,6 +172,8 @@ impl Store {
                 // A condition would leave no gap, but would make an application's key serial.
                 if self.client.is_lock(row.key.as_bytes(), self.level).await? {
                     Ok(Stored::Lock)
+                } else if self.keeps_present {
+                    Box::pin(self.write_if_absent(row, write)).await
                 } else {
                     write.await.map(|_| Stored::Yes)
                 }
@@ -180,6 +194,52 @@ impl Store {
                 retries = Retries::default();
             }
             retries.wait(error).await?;
+        }
+    }
+
+    /// Returns whether the key of a row has a value that is kept. A condition alone would make all
+    /// such keys serial.
+    async fn is_kept(&self, row: &Row) -> Result<bool, Error> {
+        if !self.keeps_present {
+            return Ok(false);
+        }
+        let id = self.keyspace().await?;
+        let level = if self.client.topology().is_serial_off(id) {
+            Consistency::EachQuorum
+        } else {
+            Level::Quorum.into()
+        };
+        let look = self.client.background().get(row.key.to_bytes());
+        Ok(look.head_only().consistency(level).await?.is_some())
+    }
+
+    /// Saves the upload of a large value. After an error, the check before the write decides.
+    async fn is_upload_needless(&self, row: &Row) -> bool {
+        row.value_len > WHOLE_LEN as u64 && matches!(Box::pin(self.is_kept(row)).await, Ok(true))
+    }
+
+    async fn keyspace(&self) -> Result<KeyspaceId, Error> {
+        match self.client.keyspace_id() {
+            Some(id) => Ok(id),
+            None => self.client.resolve_keyspace().await,
+        }
+    }
+
+    async fn write_if_absent(&self, row: &Row, mut write: Write) -> Result<Stored, Error> {
+        if self.is_kept(row).await? {
+            return Ok(Stored::Present);
+        }
+        let id = self.keyspace().await?;
+        let takes_conditions =
+            !self.client.topology().is_serial_off(id) && !self.client.is_merging(id);
+        if takes_conditions && !row.conditions.contains(&Condition::Absent) {
+            write = write.condition(Condition::Absent);
+        }
+        match write.await {
+            Err(it) if it.status() == Status::PreconditionFailed && row.conditions.is_empty() => {
+                Ok(Stored::Present)
+            }
+            written => written.map(|_| Stored::Yes),
         }
     }
 

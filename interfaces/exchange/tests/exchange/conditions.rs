@@ -2,7 +2,7 @@
 
 use std::io::Cursor;
 
-use dunlin_client::Stamp;
+use dunlin_client::{KeyspaceSettings, RegionSettings, Serial, Stamp};
 use dunlin_exchange::{ImportOptions, ReadOptions, Reader, import};
 use dunlin_sim::Cluster;
 
@@ -32,6 +32,29 @@ fn a_row_spares_a_key_that_has_changed_unless_its_conditions_are_ignored() {
             assert_eq!(client.get("new").text().await?.as_deref(), Some("lost"));
             assert_eq!(client.get("changed").text().await?.as_deref(), Some(value));
             options.ignores_conditions = true;
+        }
+        Ok(())
+    });
+}
+
+#[test]
+fn an_import_can_keep_present_keys_even_without_conditional_writes() {
+    let cluster = Cluster::new(1).regions(["eu-west-1"]);
+    cluster.steady().seeds(0..1).run(async |net| {
+        let client = net.client().await?;
+        let rule = RegionSettings::default().replicas_in("eu-west-1", 1);
+        let settings = KeyspaceSettings::default().regions(rule.serial(Serial::Off));
+        client.create_keyspace_with("off", &settings).await?;
+        let mut options = ImportOptions::default();
+        options.keeps_present = true;
+        for client in [client.in_keyspace("default"), client.in_keyspace("off")] {
+            client.put("kept", "new").await?;
+            let file = "key,value\nkept,old\nlost,1\nlost,2\nlost,3\nlost,4\n";
+            let rows = Vec::from_iter(Reader::new(Cursor::new(file), &ReadOptions::default())?);
+            let imported = import(&client, &options, rows.into_iter(), drop).await?;
+            assert_eq!((imported.rows, imported.present, imported.bad), (1, 4, 0));
+            assert_eq!(client.get("kept").text().await?.as_deref(), Some("new"));
+            assert_eq!(client.get("lost").text().await?.as_deref(), Some("1"));
         }
         Ok(())
     });

@@ -39,8 +39,8 @@ const LISTED: usize = 100;
 ///
 /// Without --key, the file must come from `dunlin export`, `dunlin scan --json` or an HTTP scan, or
 /// use the same fields. With --key or --key-template, each row is stored as a JSON object, unless
-/// --value selects one column. Existing values are overwritten, and the last row with a given key
-/// wins. Locks are neither imported nor overwritten.
+/// --value selects one column. Without --if-absent, existing values are overwritten, and the last
+/// row with a given key wins. Locks are neither imported nor overwritten.
 ///
 /// Gzip compression, UTF-8 or UTF-16, the format, the delimiter and the header are detected
 /// automatically. A row is limited to 8 MiB.
@@ -97,6 +97,10 @@ pub(crate) struct RawImport {
     /// Store rows even if their `if_version` or `if_absent` does not hold. Their keys stay plain
     #[arg(long)]
     ignore_conditions: bool,
+    /// Store a row only if its key has no value, and count the other rows as present. Deleted keys
+    /// come back
+    #[arg(long)]
+    if_absent: bool,
     /// jsonl, csv, tsv, or scan for the piped output of `dunlin scan`
     #[arg(long, value_name = "FORMAT", help_heading = "Input format")]
     format: Option<String>,
@@ -206,6 +210,7 @@ impl TryFrom<RawImport> for Import {
         let mut storing = ImportOptions::default();
         storing.level = level(raw.level)?;
         storing.ignores_conditions = raw.ignore_conditions;
+        storing.keeps_present = raw.if_absent;
         Ok(Self {
             file: raw.file,
             is_dry_run: raw.dry_run,
@@ -484,6 +489,7 @@ impl Report {
             expired,
             locks,
             bad,
+            present,
             ..
         } = self.imported;
         let verb = if is_dry_run {
@@ -495,6 +501,7 @@ impl Report {
         let mut summary = format!("{verb} {}, {}", counted(rows, noun), human_bytes(bytes));
         for (count, noun) in [
             (expired, &*format!("expired {noun}")),
+            (present, "present key"),
             (locks, "lock"),
             (bad, &*format!("bad {noun}")),
         ] {
@@ -506,6 +513,7 @@ impl Report {
             ("count", rows.into()),
             ("bytes", bytes.into()),
             ("expired", expired.into()),
+            ("present", present.into()),
             ("locks", locks.into()),
             ("bad", bad.into()),
             ("errors", Value::Array(self.errors)),

@@ -55,6 +55,14 @@ fn an_export_comes_back_the_same() {
         assert!(after == before, "{file}");
     }
 
+    home.dunlin("put 007 newer --keyspace a").expect(0);
+    home.dunlin("delete chunked --keyspace a").expect(0);
+    let ran = home.dunlin("import all.csv --keyspace a --if-absent --json");
+    let counts = ran.expect(0).json();
+    assert!(counts["count"] == 1 && counts["present"] == 2, "{counts}");
+    let kept = home.dunlin("get 007 --keyspace a").expect(0);
+    assert_eq!(kept.text().trim_end(), "newer");
+
     // A value that is too large to be held appears only if all its parts come.
     let text = "x".repeat((4 << 20) + 1);
     home.pipe(&text, "put streamed").expect(0);
