@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use super::reports::{Access, Report, Reports};
 use crate::consistency::Consistency;
 use crate::consistency::level::Level;
-use crate::topology::{Keyspace, PreferenceList, ReplicaSet, Replicas, Serial, Topology};
+use crate::topology::{Keyspace, PreferenceList, Quorums, ReplicaSet, Replicas, Serial, Topology};
 
 /// The partitions of a keyspace, and the coordinators that may serve them.
 #[derive(Debug)]
@@ -91,23 +91,48 @@ impl<'a> Coverage<'a> {
         counts.max_by_key(|(have, of)| of - have).unwrap_or((0, 0))
     }
 
-    /// Whether a coordinator in `region` can serve a level with these replicas (docs/protocol.md
-    /// 2.10).
+    /// Whether a coordinator in `region` can serve a level with these replicas.
     fn is_met(
         &self,
         list: &PreferenceList,
-        (level, access): (Consistency, Access),
+        request: (Consistency, Access),
         region: &str,
         usable: ReplicaSet,
     ) -> bool {
-        let (quorums, is_read) = (&list.quorums, access == Access::Read);
+        let is_near = |node: &_| {
+            self.topology
+                .member(*node)
+                .is_some_and(|it| it.region == region)
+        };
+        let partition = Partition {
+            quorums: list.quorums,
+            replicas: list.replicas,
+            is_serial_off: self.is_serial_off,
+        };
+        partition.serves(request, list.nodes.iter().position(is_near), usable)
+    }
+}
+
+/// What decides which levels a partition serves.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) struct Partition {
+    pub(super) quorums: Quorums,
+    pub(super) replicas: usize,
+    pub(super) is_serial_off: bool,
+}
+
+impl Partition {
+    /// Whether these replicas are enough for a level (docs/protocol.md 2.10). `neighbor` is a
+    /// replica in the coordinator's region.
+    pub(super) fn serves(
+        &self,
+        (level, access): (Consistency, Access),
+        neighbor: Option<usize>,
+        usable: ReplicaSet,
+    ) -> bool {
+        let (quorums, is_read) = (&self.quorums, access == Access::Read);
         let near = || {
-            let is_near = |node: &_| {
-                self.topology
-                    .member(*node)
-                    .is_some_and(|it| it.region == region)
-            };
-            let near = quorums.region_of(list.nodes.iter().position(is_near)?);
+            let near = quorums.region_of(neighbor?);
             let sides = [quorums.old(), quorums.target()];
             sides
                 .iter()
@@ -124,7 +149,7 @@ impl<'a> Coverage<'a> {
         };
         match level {
             Consistency::Level(Level::Serial) if self.is_serial_off => false,
-            Consistency::Level(level) => quorums.meets(level, list.replicas, usable),
+            Consistency::Level(level) => quorums.meets(level, self.replicas, usable),
             Consistency::LocalOne => {
                 near().is_some_and(|near| !near.and(quorums.old()).and(usable).is_empty())
             }
