@@ -20,6 +20,16 @@
 //!
 //! Begin with the [`guide`].
 
+#![cfg_attr(
+    not(feature = "trial"),
+    allow(
+        dead_code,
+        unused_imports,
+        reason = "only the trial uses some faults and facts"
+    )
+)]
+
+#[cfg(feature = "trial")]
 mod checker;
 mod clock;
 mod cluster;
@@ -35,6 +45,7 @@ mod random;
 mod search;
 mod site;
 mod trace;
+#[cfg(feature = "trial")]
 #[doc(hidden)]
 pub mod trial;
 mod world;

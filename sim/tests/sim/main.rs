@@ -25,6 +25,7 @@ mod resuming;
 mod retries;
 mod sessions;
 mod slow_nodes;
+#[cfg(feature = "trial")]
 mod sorted;
 mod survivors;
 mod tenants;
