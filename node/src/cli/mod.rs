@@ -109,6 +109,14 @@ fn run(command: Command) -> Result<u8, Failure> {
 
 /// Runs a command that connects to a cluster.
 fn send<'a>(common: &'a Common, request: Request, output: &'a mut Output) -> Running<'a> {
+    output.set_needs_reader(matches!(
+        request,
+        Request::Get(_)
+            | Request::Scan(_)
+            | Request::Watch(_)
+            | Request::Export(_)
+            | Request::Top(_)
+    ));
     match request {
         Request::Put(put) => Box::pin(key::put(common, put, output)),
         Request::Get(get) => Box::pin(key::get(common, get, output)),

@@ -117,7 +117,10 @@ impl AsyncRead for Input {
     ) -> Poll<io::Result<()>> {
         let before = buffer.filled().len();
         ready!(self.reader.as_mut().poll_read(context, buffer))?;
-        self.meter.advance((buffer.filled().len() - before) as u64);
+        match buffer.filled().len() - before {
+            0 => self.meter.end(),
+            read => self.meter.advance(read as u64),
+        }
         Poll::Ready(Ok(()))
     }
 }
@@ -144,7 +147,12 @@ pub(crate) async fn send(
         (stored, receipt) = sending => {
             receipt::show(stored.map_err(|error| error.reason), receipt, output)
         }
-        () = common.interrupted() => Err(Failure::local("interrupted. The key is unchanged")),
+        () = common.interrupted() => Err(if meter.has_ended() {
+            let message = "interrupted. The write may have been applied: read the key to find out";
+            Failure::new(Status::OutcomeUnknown, message)
+        } else {
+            Failure::local("interrupted. The key is unchanged")
+        }),
     };
     meter.finish(ended.as_ref().ok().map(|uploaded| &uploaded.hash));
     ended.map_err(|failure| {

@@ -16,11 +16,40 @@ pub(crate) use dunlin_node::admin::counted;
 
 /// Buffered stdout.
 pub(crate) struct Output {
-    out: BufWriter<Box<dyn Write>>,
+    out: BufWriter<Sink>,
     json: bool,
     terminal: bool,
     /// Fields for the next object.
     added: Map<String, Value>,
+}
+
+struct Sink {
+    out: Box<dyn Write>,
+    /// Whether a closed pipe is an error.
+    needs_reader: bool,
+}
+
+impl Sink {
+    fn excuse<T>(&self, result: io::Result<T>, done: T) -> io::Result<T> {
+        match result {
+            Err(error) if error.kind() == io::ErrorKind::BrokenPipe && !self.needs_reader => {
+                Ok(done)
+            }
+            result => result,
+        }
+    }
+}
+
+impl Write for Sink {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        let written = self.out.write(bytes);
+        self.excuse(written, bytes.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        let flushed = self.out.flush();
+        self.excuse(flushed, ())
+    }
 }
 
 impl Output {
@@ -32,11 +61,23 @@ impl Output {
             None => Box::new(stdout.lock()),
         };
         Self {
-            out: BufWriter::with_capacity(64 << 10, out),
+            out: BufWriter::with_capacity(
+                64 << 10,
+                Sink {
+                    out,
+                    needs_reader: true,
+                },
+            ),
             json,
             terminal,
             added: Map::new(),
         }
+    }
+
+    /// Sets whether a closed pipe ends the command, which then exits with 0. Otherwise it finishes
+    /// its work unseen, and keeps its exit code.
+    pub(crate) fn set_needs_reader(&mut self, needs_reader: bool) {
+        self.out.get_mut().needs_reader = needs_reader;
     }
 
     /// Whether `--json` was given.

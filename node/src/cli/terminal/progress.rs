@@ -2,7 +2,7 @@
 
 use std::fmt::Write;
 use std::io::IsTerminal;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use dunlin_protocol::forms::printable;
@@ -103,6 +103,7 @@ struct Moved {
     is_shown: bool,
     len: Option<u64>,
     bytes: AtomicU64,
+    has_ended: AtomicBool,
     bar: OnceLock<ProgressBar>,
 }
 
@@ -116,6 +117,7 @@ impl Meter {
             is_shown: !quiet && std::io::stderr().is_terminal(),
             len,
             bytes: AtomicU64::new(0),
+            has_ended: AtomicBool::new(false),
             bar: OnceLock::new(),
         }))
     }
@@ -130,6 +132,15 @@ impl Meter {
         if self.0.is_shown && bytes >= Self::SHOWN_BYTES {
             self.0.bar.get_or_init(|| self.bar()).set_position(bytes);
         }
+    }
+
+    /// Notes that the input has no more bytes.
+    pub(crate) fn end(&self) {
+        self.0.has_ended.store(true, Ordering::Relaxed);
+    }
+
+    pub(crate) fn has_ended(&self) -> bool {
+        self.0.has_ended.load(Ordering::Relaxed)
     }
 
     /// Begins again, for another attempt.

@@ -89,3 +89,43 @@ fn an_interrupted_upload_says_how_to_resume() {
     home.dunlin("put film --file film --resume 12").expect(2);
     dev.stop();
 }
+
+#[test]
+fn neither_a_closed_pipe_nor_ctrl_c_misreports_writes() {
+    let home = Home::new();
+    let dev = home.dev(3);
+    let items =
+        (0..500).map(|it| format!("{{\"op\":\"put\",\"key\":\"k{it}\",\"value\":\"v\"}}\n"));
+    fs::write(home.path("items"), String::from_iter(items)).expect("written");
+    let start = |words: &[&str]| {
+        let mut program = home.program();
+        program
+            .args(words)
+            .args(["--timeout", "60s"])
+            .stdin(Stdio::piped());
+        program
+            .stdout(Stdio::piped())
+            .stderr(Stdio::piped())
+            .spawn()
+            .expect("it starts")
+    };
+    let mut batch = start(&["batch", "items"]);
+    drop(batch.stdout.take());
+    Ran::from(batch.wait_with_output().expect("it ends")).expect(0);
+    assert_eq!(home.dunlin("scan").expect(0).text().lines().count(), 500);
+
+    // More than a pipe holds, so the command has connected and reads when this is written.
+    let mut put = start(&["put", "late", "-", "--level", "all"]);
+    let mut stdin = put.stdin.take().expect("piped");
+    stdin.write_all(&bytes(200 << 10, 3)).expect("it reads");
+    dev.pause(3);
+    drop(stdin);
+    while home.dunlin("get late --level quorum").out.is_empty()
+        && put.try_wait().is_ok_and(|it| it.is_none())
+    {}
+    _ = kill_process(pid(put.id()), Signal::INT);
+    let ended = Ran::from(put.wait_with_output().expect("it ends"));
+    assert!(!ended.err.contains("unchanged"), "{}", ended.err);
+    dev.resume(3);
+    dev.stop();
+}
