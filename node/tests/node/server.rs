@@ -106,6 +106,7 @@ impl Cluster {
             listen: Some(self.addresses[index]),
             log_format: Default::default(),
             cluster: ClusterSection {
+                moved: Vec::new(),
                 name: "test".to_owned(),
                 partition_bits: 6,
                 replication: 3,

@@ -50,6 +50,7 @@ impl Settings {
     /// everything from their environment.
     pub(crate) fn config(&self, node: usize, listen: SocketAddr, founders: Founders) -> Config {
         Config {
+            moved: Vec::new(),
             trust_clock_steps: false,
             id: NodeId(node as u64),
             data: PathBuf::new(),

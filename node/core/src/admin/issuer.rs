@@ -110,6 +110,9 @@ pub async fn renew(
     let Some(issuer) = find(client).await? else {
         return Ok(None);
     };
+    if issuer.is_superseded_by(&present.cert_pem)? {
+        return Ok(None);
+    }
     let mut hosts = hosts_of(&present.cert_pem)?;
     let mut wanted = client.cluster_settings().list(ClusterSetting::TlsNames);
     let is_missing = |name: &String| !hosts.iter().any(|it| it.eq_ignore_ascii_case(name));

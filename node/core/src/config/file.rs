@@ -109,6 +109,20 @@ pub struct ClusterSection {
     pub bootstrap: bool,
     /// The nodes that found the cluster.
     pub founders: Vec<FounderSection>,
+    /// Where to look for nodes that joined later, after all addresses have changed at once.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub moved: Vec<MovedSection>,
+}
+
+/// A node whose address is no longer the one that the cluster has stored.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct MovedSection {
+    /// The node's id.
+    #[serde(deserialize_with = "field::integer::<_, u64, _>")]
+    pub id: u64,
+    /// Its new address, `host:port` or `[IPv6]:port`.
+    pub address: String,
 }
 
 /// A founder: one of the nodes that bootstrap the cluster.
@@ -249,6 +263,12 @@ impl ConfigFile {
             data: path(&self.data, "data")?,
             listen,
             founders: founders.clone(),
+            moved: Vec::from_iter(
+                self.cluster
+                    .moved
+                    .iter()
+                    .map(|it| (NodeId(it.id), it.address.clone())),
+            ),
             bootstrap: BootstrapSettings {
                 is_forbidden: !self.cluster.bootstrap,
                 config_folder: folder.to_owned(),

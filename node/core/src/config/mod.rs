@@ -32,7 +32,7 @@ pub use self::tracing::{Tracing, TracingSection, traces_url};
 pub use address::{check_public_address, host_of, ip_of, listen_address, wildcard_for};
 pub use bootstrap::BootstrapSettings;
 pub use error::{ConfigError, ConfigProblem};
-pub use file::{ClusterSection, ConfigFile, FounderSection, TlsSection};
+pub use file::{ClusterSection, ConfigFile, FounderSection, MovedSection, TlsSection};
 pub use http::HttpSection;
 pub use ids::Ids;
 pub use listener::FrontEnd;
@@ -70,6 +70,8 @@ pub struct Config {
     pub listen: SocketAddr,
     /// The founders of the cluster. This node is one of them, or joined later.
     pub founders: Founders,
+    /// New addresses of other members.
+    pub moved: Vec<(NodeId, String)>,
     /// What a founder does with an empty data directory.
     pub bootstrap: BootstrapSettings,
     /// Replicas of each key.

@@ -117,6 +117,7 @@ impl Layout {
             replication: REPLICATION,
             bootstrap: true,
             founders: founders.collect(),
+            moved: Vec::new(),
         };
         let first = SocketAddr::new(begun.address, begun.port);
         let front_ends = FrontEnds::choose(first, &nodes, dev.is_exposed, probe);

@@ -47,6 +47,8 @@ pub(super) struct Driver {
     pub(super) transport: Transport,
     /// The founders, with the addresses that the configuration names.
     pub(super) founders: Vec<Member>,
+    /// The addresses that it names for other members.
+    pub(super) moved: Vec<(NodeId, String)>,
     /// The id of the data directory.
     pub(super) data: DataId,
     /// When the directory was first used, if that is known.
@@ -312,6 +314,8 @@ impl Outbox for &Driver {
             // After a move of all machines, only the configuration says where the others are.
             let configured = self.founders.iter().find(|founder| founder.id == member.id);
             let configured = configured.map(|founder| founder.address.clone());
+            let moved = self.moved.iter().find(|(node, _)| *node == member.id);
+            let configured = moved.map(|(_, address)| address.clone()).or(configured);
             let other = configured.filter(|address| *address != member.address);
             let addresses = [member.address.clone()].into_iter().chain(other);
             (member.id, addresses.collect())

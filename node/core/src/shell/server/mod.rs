@@ -143,6 +143,7 @@ impl Server {
             engine,
             transport,
             founders: config.founders.members.clone(),
+            moved: config.moved.clone(),
             data,
             created,
             pledge_at: Cell::new(pledge_at),

@@ -27,7 +27,7 @@ key = "node-1-key.pem"
 "#;
 
 /// The optional sections that have a required setting.
-const LISTENERS: &str = "[http]\nlisten = '0.0.0.0:7480'\n[s3]\nlisten = '0.0.0.0:7615'\n[redis]\nlisten = '0.0.0.0:6379'\n[public_tls]\ncert = 'a'\nkey = 'b'";
+const LISTENERS: &str = "[http]\nlisten = '0.0.0.0:7480'\n[s3]\nlisten = '0.0.0.0:7615'\n[redis]\nlisten = '0.0.0.0:6379'\n[public_tls]\ncert = 'a'\nkey = 'b'\n[[cluster.moved]]\nid = 2\naddress = 'db2.example:7400'";
 
 /// Settings whose default is a rule, and no value that could be typed.
 const DERIVED: &[&str] = &[

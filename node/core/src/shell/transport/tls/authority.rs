@@ -167,6 +167,16 @@ impl ClusterCa {
         check().is_ok()
     }
 
+    /// Returns whether the operator has made a certificate by hand under a newer CA. An issuer of
+    /// the old CA must not undo that. Only then does the operator's clock tell both times.
+    pub fn is_superseded_by(&self, chain_pem: &str) -> Result<bool, TlsError> {
+        let [made] = &certificates(chain_pem, "certificate")?[..] else {
+            return Ok(false);
+        };
+        let (own, issuer) = (fields::of_der(made)?, fields::of_first(&self.cert_pem)?);
+        Ok(own.issuer != issuer.issuer && issuer.begin <= own.begin)
+    }
+
     /// Returns whether the cluster's issuer, which this is, should replace a node's certificate:
     /// two thirds of its time are over, or the operator has replaced the CA since.
     pub fn should_renew(&self, chain_pem: &str, now: Millis) -> Result<bool, TlsError> {
@@ -177,10 +187,7 @@ impl ClusterCa {
         let last = chain.last().ok_or(TlsError::NoCertificate)?;
         let mut own = fields::of_der(&chain[0])?;
         if fields::of_der(last)?.issuer != issuer.issuer {
-            // An issuer of the old CA must not undo what the operator did by hand. Only then does
-            // the operator's clock tell both times.
-            let is_by_hand = chain.len() == 1;
-            return Ok(!is_by_hand || issuer.begin > own.begin);
+            return Ok(!self.is_superseded_by(chain_pem)?);
         }
         if chain.len() > 1 && own.begin == issuer.begin {
             // It was backdated.
