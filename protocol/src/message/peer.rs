@@ -266,7 +266,7 @@ pub enum PeerRequest {
     Settle(Operation),
     /// The sender is running the transaction with the first id, in the try with the second (X7 of
     /// docs/protocol.md 2.13). Needs version 5.
-    Running((Stamp, Stamp)),
+    Running((KeyspaceId, Stamp, Stamp)),
     /// Operations wait for a claim on this key, so all regions should use its first replica as the
     /// proposer. Needs version 5.
     Contended((KeyspaceId, Key)),

@@ -253,3 +253,65 @@ fn full_disks_take_transactions_that_only_delete() {
         Ok(())
     });
 }
+
+#[test]
+fn an_id_has_a_separate_outcome_in_each_keyspace() {
+    let cluster = Cluster::new(3).regions(["eu-west-1", "eu-west-2", "us-east-1"]);
+    cluster.steady().seeds(0..1).run(async |net| {
+        net.client().await?.create_keyspace("ledger", &[]).await?;
+        let customers = net.spawn_each(12, |number| {
+            let net = net.clone();
+            async move {
+                let region = ["eu-west-1", "eu-west-2", "us-east-1"][number % 3];
+                let stock = net.client_in(region).await?;
+                let (ledger, mut paid) = (stock.in_keyspace("ledger"), Vec::new());
+                for order in 0..6 {
+                    let id = stock.draw_op_id();
+                    let items = (0..6).map(|it| stock.increment(format!("item{it}"), 1));
+                    stock.transact(items).op_id(id).timeout(60 * SECOND).await?;
+                    let payment = ledger.increment(format!("{number}/{order}"), 1);
+                    ledger.transact([payment]).op_id(id).await?;
+                    paid.push(id);
+                }
+                net.sleep(3 * SECOND).await;
+                for id in paid {
+                    assert!(ledger.transaction_outcome(id).await?.is_some());
+                }
+                Ok::<_, Error>(())
+            }
+        });
+        customers.join().await?;
+        Ok(())
+    });
+}
+
+#[test]
+fn contention_beside_an_outage_blocks_no_healthy_key() {
+    Cluster::new(5).steady().seeds(0..1).run(async |net| {
+        let db = net.client().await?;
+        net.crash(4);
+        net.crash(5);
+        net.sleep(20 * SECOND).await;
+        let mut keys = Vec::new();
+        for key in (0..12).map(|it| format!("k{it}")) {
+            if db.put(&key, "0").timeout(SECOND).await.is_ok() {
+                keys.push(key);
+            }
+        }
+        let transfers = net.spawn_each(9, |_| {
+            let (db, keys) = (db.clone(), keys.clone());
+            async move {
+                for _ in 0..10 {
+                    _ = db.transact(keys.iter().map(|it| db.increment(it, 1))).await;
+                }
+                Ok::<_, Error>(())
+            }
+        });
+        transfers.join().await?;
+        net.sleep(10 * SECOND).await;
+        for key in &keys {
+            db.get(key).consistency(Level::Quorum).await?;
+        }
+        Ok(())
+    });
+}

@@ -87,7 +87,7 @@ fn messages_are_what_they_were() {
         with(to_action(&claim)),
         PeerRequest::Contended((call.keyspace, call.key.clone())),
         PeerRequest::Register(call),
-        PeerRequest::Running((Stamp::from_bits(5), Stamp::from_bits(6))),
+        PeerRequest::Running((KeyspaceId(7), Stamp::from_bits(5), Stamp::from_bits(6))),
     ];
     check(
         (GOLDEN, "Transactions"),

@@ -110,33 +110,35 @@ fn rules<'a>(cx: &Context<'a>) -> (&'a Times, Version) {
     (cx.times, version.unwrap_or(Version::OLDEST))
 }
 
+/// Returns how many replicas a key needs and has, if these are too few.
+fn lacks_quorum(
+    (keyspace, key): (KeyspaceId, &Key),
+    needs_space: bool,
+    cx: &Context<'_>,
+) -> Option<(usize, usize)> {
+    let partition = cx.placement.partition_of(keyspace, key);
+    let list = cx.placement.preference_list(keyspace, partition)?;
+    let alive = cx.peers.alive(list).iter();
+    let able = alive.filter(|it| !needs_space || cx.peers.takes_writes(list.nodes[*it]));
+    let able = able.collect();
+    (!list.quorums.is_quorum(able)).then(|| list.quorums.count_quorum(able))
+}
+
 /// Refuses a transaction before it claims any key, if it could not store its decision. The keys
 /// would stay blocked.
 fn check_place(operation: &Operation, items: &[Item], cx: &Context<'_>) -> Result<(), Outcome> {
     let stores = items.iter().any(Item::stores);
-    let lacks_quorum = |key: &Key, needs_space: bool| {
-        let partition = cx.placement.partition_of(operation.keyspace, key);
-        let list = cx
-            .placement
-            .preference_list(operation.keyspace, partition)?;
-        let alive = cx.peers.alive(list).iter();
-        let able = alive.filter(|it| !needs_space || cx.peers.takes_writes(list.nodes[*it]));
-        let able = able.collect();
-        (!list.quorums.is_quorum(able)).then(|| list.quorums.count_quorum(able))
-    };
-    let may_redraw = !operation.tried;
-    if lacks_quorum(&operation.key, stores && may_redraw).is_none() {
-        return Ok(());
-    }
-    if may_redraw
-        && items
-            .iter()
-            .all(|it| lacks_quorum(&it.key, stores).is_none())
-    {
+    let is_able = |key| lacks_quorum((operation.keyspace, key), stores, cx).is_none();
+    if !operation.tried && !is_able(&operation.key) && items.iter().all(|it| is_able(&it.key)) {
         return Err(Outcome::because(Status::Redraw, NO_PLACE));
     }
     // The replicas themselves report full disks.
-    lacks_quorum(&operation.key, false).map_or(Ok(()), |(need, alive)| {
+    check_quorum((operation.keyspace, &operation.key), cx)
+}
+
+/// Checks that a decision's key has a quorum.
+fn check_quorum(decision: (KeyspaceId, &Key), cx: &Context<'_>) -> Result<(), Outcome> {
+    lacks_quorum(decision, false, cx).map_or(Ok(()), |(need, alive)| {
         let mut refusal = reply::of_failure(Failure::Unavailable { need, alive }, true);
         refusal.message =
             "this concerns the partition that would store the transaction's outcome".into();
@@ -215,7 +217,7 @@ impl Coordinator {
         // It may have more keys than the quota allows at once, so only the first must fit.
         self.take_request(keyspace.id, cx)?;
         self.charge(keyspace.id, items.len() as u32 - 1, cx);
-        let ids = (id, self.vouched.latest_try(id));
+        let ids = (id, self.vouched.latest_try(keyspace.id, id));
         Ok((Transaction::run(ids, rules(cx), items, request), refusal))
     }
 
@@ -291,13 +293,25 @@ impl Coordinator {
                     key,
                     step,
                     op_id,
-                } => self.take_step(
-                    RequestId::new(number, slot),
-                    &running,
-                    (key, step),
-                    op_id,
-                    cx,
-                ),
+                } => {
+                    // Each try has its decision in another partition.
+                    let ((first, present), _) = running.machine.claims();
+                    if first != present
+                        && matches!(step, Step::Claim { .. })
+                        && let decision = transaction::decision_key(present)
+                        && let Err(refusal) = check_quorum((running.keyspace, &decision), cx)
+                    {
+                        running.machine.handle(slot, Err(refusal));
+                    } else {
+                        self.take_step(
+                            RequestId::new(number, slot),
+                            &running,
+                            (key, step),
+                            op_id,
+                            cx,
+                        );
+                    }
+                }
                 Effect::Permit(growth) => {
                     let permitted = match (&running.refusal, &running.client) {
                         (Some(refusal), _) => Err(refusal.clone()),

@@ -22,20 +22,22 @@ const STALLED_ROUND_TRIPS: u32 = 24;
 /// What is known to be running, and until when.
 #[derive(Default)]
 pub(super) struct Vouched {
-    tries: BTreeMap<OpId, Tick>,
-    /// The latest try of each transaction.
-    latest: BTreeMap<OpId, (OpId, Tick)>,
+    tries: BTreeMap<(KeyspaceId, OpId), Tick>,
+    /// The latest try of each transaction. An id may name one in each keyspace.
+    latest: BTreeMap<(KeyspaceId, OpId), (OpId, Tick)>,
 }
 
 impl Vouched {
-    pub(super) fn has(&self, id: OpId, now: Tick) -> bool {
+    pub(super) fn has(&self, id: (KeyspaceId, OpId), now: Tick) -> bool {
         self.tries.get(&id).is_some_and(|until| now < *until)
     }
 
     /// Returns the try with which another attempt at a transaction begins. From the first try, it
     /// would compete with the claims that an earlier attempt has left.
-    pub(super) fn latest_try(&self, id: OpId) -> OpId {
-        self.latest.get(&id).map_or(id, |(latest, _)| *latest)
+    pub(super) fn latest_try(&self, keyspace: KeyspaceId, id: OpId) -> OpId {
+        self.latest
+            .get(&(keyspace, id))
+            .map_or(id, |(latest, _)| *latest)
     }
 
     pub(super) fn forget_expired(&mut self, now: Tick) {
@@ -45,10 +47,18 @@ impl Vouched {
 }
 
 impl Coordinator {
-    pub(crate) fn note_running(&mut self, (id, latest): (OpId, OpId), now: Tick) {
-        self.vouched.tries.insert(latest, now + VOUCH_COUNTS);
+    pub(crate) fn note_running(
+        &mut self,
+        (keyspace, id, latest): (KeyspaceId, OpId, OpId),
+        now: Tick,
+    ) {
+        self.vouched
+            .tries
+            .insert((keyspace, latest), now + VOUCH_COUNTS);
         if latest != id {
-            self.vouched.latest.insert(id, (latest, now + VOUCH_COUNTS));
+            self.vouched
+                .latest
+                .insert((keyspace, id), (latest, now + VOUCH_COUNTS));
         }
     }
 
@@ -76,6 +86,7 @@ impl Coordinator {
         if progress_at + patience <= cx.now.tick {
             return;
         }
+        let ids = (keyspace, ids.0, ids.1);
         self.note_running(ids, cx.now.tick);
         for node in nodes.into_iter().filter(|node| **node != self.me) {
             cx.tell(*node, &PeerRequest::Running(ids));

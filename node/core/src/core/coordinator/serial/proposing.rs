@@ -196,7 +196,9 @@ impl Coordinator {
         let abandoned = serial
             .proposer
             .take_abandoned()
-            .filter(|(id, why)| *why == Overdue::Wounded || !self.vouched.has(*id, cx.now.tick))
+            .filter(|(id, why)| {
+                *why == Overdue::Wounded || !self.vouched.has((requests.keyspace, *id), cx.now.tick)
+            })
             .map(|(id, _)| (requests.keyspace, requests.key.clone(), id));
         for replica in serial.proposer.take_overdue().iter() {
             self.acceptors
