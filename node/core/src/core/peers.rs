@@ -33,6 +33,8 @@ pub(crate) struct Peers {
     pub(crate) peak_time: Millis,
     /// How far the time of a region that has restarted alone is held back.
     pub(crate) held_back: Duration,
+    /// The time from which it has served like that.
+    pub(crate) held_since: Millis,
     /// The connected nodes whose clocks agreed with the cluster's time when they were last asked.
     pub(crate) agreeing_clocks: BTreeSet<NodeId>,
     connected: BTreeMap<NodeId, BootNumber>,
@@ -71,6 +73,7 @@ impl Peers {
             overtaken_at: None,
             peak_time: Millis::NONE,
             held_back: Duration::ZERO,
+            held_since: Millis::NONE,
             agreeing_clocks: BTreeSet::new(),
             connected: BTreeMap::new(),
             down: BTreeSet::new(),

@@ -125,6 +125,24 @@ fn a_value_of_such_a_region_does_not_expire_early() {
 }
 
 #[test]
+fn a_late_copy_at_such_a_region_revives_no_expired_value() {
+    let mut net = cluster("abb", 3);
+    let op_id = id(&net, 0);
+    let copy = |level| with_write_id(op_id, put_for("k", "v", 30_000, level));
+    write(&mut net, 0, copy(Level::All));
+    net.cut(&[0]);
+    net.unreserved[0] = true;
+    net.pass_seconds(40);
+    net.unreserved[0] = false;
+    boot_alone(&mut net, &[0], 0);
+    assert_eq!(net.operate(0, copy(Level::One)).status, Status::OpExpired);
+    write(&mut net, 0, with_write_id(op_id, put("j", "v", Level::One)));
+    rejoin(&mut net);
+    net.pass_seconds(10);
+    assert_eq!(text(&mut net, 0, "k"), "");
+}
+
+#[test]
 fn a_fast_client_moves_no_clock() {
     let mut net = cluster("aaa", 3);
     let mut seen = id(&net, 0);

@@ -11,7 +11,7 @@ use dunlin_protocol::{
 };
 use dunlin_protocol::{Consistency, Version};
 
-use super::ordering::{due_at, horizon};
+use super::ordering::{check_extensible, due_at, horizon};
 use super::quotas::least_value_len;
 use super::selection::serial_is_off;
 use super::{Context, Coordinator, Request, Requester, cells, transactions};
@@ -47,6 +47,7 @@ impl Coordinator {
         }
         let timeout = self.check_header(keyspace, request, cx)?;
         let operation = &request.operation;
+        check_extensible(operation, cx)?;
         // What the nodes need themselves has no quota. Only valid requests count.
         if matches!(requester, Requester::Client(_)) {
             if cells::is_merging(keyspace.id, cx) {

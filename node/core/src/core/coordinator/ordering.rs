@@ -6,7 +6,10 @@ use std::time::Duration;
 use dunlin_paxos::Plain;
 use dunlin_protocol::phrase::SUPERSEDED;
 use dunlin_protocol::register::Register;
-use dunlin_protocol::{Canary, Level, Mark, Millis, Outcome, Stamp, Status, Tick, Version};
+use dunlin_protocol::{
+    Action, Canary, Level, Mark, Millis, Operation, Outcome, RESERVE_STEP, Stamp, Status, Tick,
+    Version,
+};
 use dunlin_storage::{Found, KeyRef, Place, ReadError};
 
 use super::Context;
@@ -36,6 +39,23 @@ pub(super) fn horizon(cx: &Context<'_>) -> Millis {
 #[inline]
 pub(super) fn due_at(op_id: Stamp, cx: &Context<'_>) -> Option<Tick> {
     (op_id.wall() > horizon(cx)).then(|| cx.now.tick + op_id.wall().since(cx.now.wall + LEAD))
+}
+
+/// Refuses the retry of a put with a TTL that began before the node held its time back. Its id has
+/// the true time, so extending the TTL could revive an expired value (docs/protocol.md 2.7).
+#[inline]
+pub(super) fn check_extensible(operation: &Operation, cx: &Context<'_>) -> Result<(), Outcome> {
+    let op_id = operation.op_id;
+    if !cx.peers.held_back.is_zero()
+        && operation.tried
+        && op_id.wall() + RESERVE_STEP < cx.peers.held_since
+        && let Action::Write { mutation, .. } = &operation.action
+        && (mutation.stored(op_id)).is_some_and(|(_, expires_at)| expires_at.is_some())
+    {
+        let why = "the operation id is older than a restart of this region, which is cut off";
+        return Err(Outcome::because(Status::OpExpired, why));
+    }
+    Ok(())
 }
 
 /// O2: returns the refusal of a plain write that loses to a version which was stored before it

@@ -120,6 +120,9 @@ impl Node {
         };
         self.peers.overtaken_at = keeper.overtaken_at();
         (self.peers.peak_time, self.peers.held_back) = (keeper.peak(), keeper.held_back(now));
+        if !self.peers.held_back.is_zero() && !self.peers.held_since.is_some() {
+            self.peers.held_since = keeper.time(now);
+        }
     }
 
     /// Takes the wall clock for right. The outcome's number says by how many milliseconds it was
