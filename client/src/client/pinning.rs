@@ -20,6 +20,8 @@ pub(crate) struct KeyspacePin {
     fixed: OnceLock<KeyspaceId>,
     /// Where requests go until then. Each holds a read lock while it is in flight.
     tentative: RwLock<Option<KeyspaceId>>,
+    /// Where a retry has found its write, even if other requests had fixed the pin by then.
+    recalled: OnceLock<KeyspaceId>,
 }
 
 /// The keyspace of one request.
@@ -78,6 +80,12 @@ impl Client {
     pub fn keyspace_id(&self) -> Option<KeyspaceId> {
         self.fixed()
             .or_else(|| self.core.names().holder(self.keyspace()))
+    }
+
+    /// Returns the keyspace in which a retry of a pinned client has found its write.
+    #[doc(hidden)]
+    pub fn recalled_keyspace(&self) -> Option<KeyspaceId> {
+        self.pin.as_ref()?.recalled.get().copied()
     }
 
     /// Asks the nearest node which keyspace has the client's name. For a [pinned](Self::pinned)
@@ -151,7 +159,11 @@ impl Client {
             return self.clone();
         }
         let (mut client, tentative) = (self.clone(), RwLock::new(self.keyspace_id()));
-        client.pin = Some(Arc::new(KeyspacePin { fixed, tentative }));
+        client.pin = Some(Arc::new(KeyspacePin {
+            fixed,
+            tentative,
+            recalled: OnceLock::new(),
+        }));
         client
     }
 
@@ -170,9 +182,13 @@ impl Client {
     /// Fixes a tentative pin to the keyspace in which a retry has found its write. Waits for the
     /// requests in flight, so the caller must hold no [`Binding`].
     pub(crate) async fn fix_at(&self, keyspace: KeyspaceId, timeout: Duration) {
-        let Some(pin) = self.pin.as_deref().filter(|it| it.fixed.get().is_none()) else {
+        let Some(pin) = self.pin.as_deref() else {
             return;
         };
+        pin.recalled.get_or_init(|| keyspace);
+        if pin.fixed.get().is_some() {
+            return;
+        }
         let tentative = tokio::time::timeout(timeout, pin.tentative.write()).await;
         let fixed = *pin.fixed.get_or_init(|| keyspace);
         if let Ok(mut tentative) = tentative {

@@ -39,11 +39,13 @@ impl Client {
     /// Returns a client with a session of its own, which has seen nothing yet. It shares the
     /// connections of this one.
     ///
-    /// A read at [`Consistency::Session`] sees what its session has
-    /// written, and what it has read at that level. Clones of a client share its session.
+    /// A read at [`Consistency::Session`] sees what its session has written, and what it has read
+    /// at that level or at a quorum. Clones of a client share its session.
     #[must_use]
     pub fn new_session(&self) -> Self {
-        self.with_history(History::default())
+        let client = self.with_history(History::default());
+        client.history().is_explicit = true;
+        client
     }
 
     /// Like [`new_session`](Self::new_session), for a caller that keeps no session between its
@@ -51,7 +53,7 @@ impl Client {
     #[doc(hidden)]
     #[must_use]
     pub fn without_session(&self) -> Self {
-        let client = self.new_session();
+        let client = self.with_history(History::default());
         client.history().is_untracked = true;
         client
     }
@@ -94,8 +96,15 @@ impl Client {
         keyspace: KeyspaceId,
         action: &Action,
     ) -> RequestOptions {
-        if let Some(consistency) = named {
-            return RequestOptions::at(consistency);
+        match named {
+            // Without a history, only a read that sees all writes is sure to see the caller's.
+            Some(Consistency::Session) if !action.is_write() && self.history().is_untracked => {
+                let is_off = self.topology().is_serial_off(keyspace);
+                let each = is_off.then_some(Consistency::EachQuorum);
+                return RequestOptions::at(each.unwrap_or(Level::Quorum.into()));
+            }
+            Some(consistency) => return RequestOptions::at(consistency),
+            None => {}
         }
         let names = self.core.names();
         let known = names.topology.keyspace(keyspace);

@@ -237,10 +237,10 @@ impl<'a> PutStream<'a> {
 
     /// Stores the value, and finds out what became of it, as [`Write::settle`] does.
     pub async fn settle(self) -> Settled {
-        let client = self.write.client().clone();
+        let (client, level) = (self.write.client().clone(), self.write.named_level());
         match self.await {
             Ok(uploaded) => Settled::Applied(uploaded.written),
-            Err(error) => client.settle_error(error.reason).await,
+            Err(error) => client.settle_error(error.reason, level).await,
         }
     }
 

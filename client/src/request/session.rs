@@ -47,21 +47,28 @@ impl Draft {
     }
 
     /// Lets the session remember the version of a write, or of a read at its own level. An outcome
-    /// query counts as the write that it finds.
+    /// query counts as the write that it finds, and so may a read at a quorum.
     pub(super) fn remember(&self, key: (KeyspaceId, &Key), action: &Action, outcome: &Outcome) {
         let is_answer = matches!(
             outcome.status,
             Status::Ok | Status::NotFound | Status::PreconditionFailed
         );
-        let (is_write, version) = (!matches!(action, Action::Read { .. }), outcome.version);
-        let options = || self.client.request_options(self.consistency, key.0, action);
-        let counts = is_write || options().consistency == Consistency::Session;
+        let level = matches!(action, Action::Read { .. }).then(|| {
+            self.client
+                .request_options(self.consistency, key.0, action)
+                .consistency
+        });
+        let is_write = level.is_none_or(|it| self.client.history().confirms_at(it));
+        let (counts, version) = (
+            is_write || level == Some(Consistency::Session),
+            outcome.version,
+        );
         if is_answer && counts && !version.is_zero() {
             let version = version.unless_future(self.client.present_in(key.0));
             let is_removal = outcome.status == Status::NotFound && self.client.is_merging(key.0);
             let (now, mut history) = (self.client.cluster_time(), self.client.history());
             match now.map(|it| it.max(version.wall())) {
-                Some(now) if is_write => history.note(key, version, now),
+                Some(now) if is_write => history.note_write(key, version, now),
                 Some(now) if is_removal => history.note_removal(key, version, now),
                 _ => history.note_read(key, version),
             }

@@ -1,6 +1,6 @@
 //! `Settled`: what became of a write.
 
-use dunlin_protocol::Status;
+use dunlin_protocol::{Consistency, PartitionId, Status};
 use tokio::time::{Instant, sleep};
 
 use super::Written;
@@ -27,17 +27,47 @@ pub enum Settled {
 }
 
 impl Client {
-    /// Finds out what became of a write that ended with this error.
-    pub(super) async fn settle_error(&self, error: Error) -> Settled {
+    /// Finds out what became of a write at this level that ended with this error.
+    pub(super) async fn settle_error(&self, error: Error, level: Option<Consistency>) -> Settled {
         match error {
-            Error::Indefinite(doubt) => self.settle(doubt).await,
+            Error::Indefinite(doubt) => self.settle_at(doubt, level).await,
             reason => Settled::NotApplied(reason),
+        }
+    }
+
+    /// Like [`settle`](Self::settle), for a write at this level or else at the default one. An
+    /// outcome query asks only a quorum, so a write that needs more stays in doubt.
+    #[doc(hidden)]
+    pub async fn settle_at(&self, doubt: InDoubt, level: Option<Consistency>) -> Settled {
+        let names = self.core.names();
+        let (keyspace, topology) = (doubt.keyspace, &names.topology);
+        let default = || {
+            Some(
+                names
+                    .levels(keyspace)
+                    .write_in(topology.keyspace(keyspace)?),
+            )
+        };
+        let replicas = topology.replicas(keyspace, PartitionId(0));
+        let replicas = replicas.map_or(1, |it| it.target().len());
+        let needs_more = match level.or_else(default) {
+            Some(Consistency::Level(level)) => level.need(replicas) > replicas / 2 + 1,
+            other => other == Some(Consistency::EachQuorum),
+        };
+        match self.settle(doubt.clone()).await {
+            Settled::Applied(_) if needs_more => Settled::Unknowable(InDoubt {
+                status: Status::OutcomeUnknown,
+                message: "a quorum has the write, but its level needs more replicas".to_owned(),
+                ..doubt
+            }),
+            settled => settled,
         }
     }
 
     /// Finds out what became of a write that ended with [`Error::Indefinite`].
     ///
-    /// This takes at most [`Options::settle_timeout`](crate::Options::settle_timeout).
+    /// This takes at most [`Options::settle_timeout`](crate::Options::settle_timeout). An applied
+    /// write is on a quorum, even if its level asked for more.
     ///
     /// ```no_run
     /// # use dunlin_client::{Client, Error, Settled};

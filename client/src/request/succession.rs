@@ -4,6 +4,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use dunlin_protocol::phrase::BEFORE_RENAME;
 use dunlin_protocol::{Action, Attributes, Condition, Content, FormerName, KeyspaceId, Level};
 use dunlin_protocol::{Mutation, OpId, Outcome, Stamp, Status};
 
@@ -57,8 +58,7 @@ impl Call<'_> {
         {
             return Some((holder, ended));
         }
-        let why = "the operation id is older than a rename of the keyspace: use a new id";
-        Some((spent, self.end(Status::NotApplied, why)))
+        Some((spent, self.end(Status::NotApplied, BEFORE_RENAME)))
     }
 
     /// Settles a write that was in doubt when its keyspace lost the name. Returns `None` if the

@@ -473,7 +473,7 @@ impl Write {
     ///
     /// If no answer comes in time, the client asks the cluster whether the write was applied. It
     /// gives up [`Options::settle_timeout`](crate::Options::settle_timeout) after the time limit of
-    /// the write.
+    /// the write. At a level above a quorum, a write that only a quorum confirms stays unknowable.
     ///
     /// ```no_run
     /// # use dunlin_client::{Client, Settled};
@@ -486,11 +486,19 @@ impl Write {
     /// # }
     /// ```
     pub async fn settle(self) -> Settled {
-        let client = self.draft.client.clone();
+        let (client, level) = (self.draft.client.clone(), self.named_level());
         match self.await {
             Ok(written) => Settled::Applied(written),
-            Err(error) => client.settle_error(error).await,
+            Err(error) => client.settle_error(error, level).await,
         }
+    }
+
+    /// Returns the level, unless it is the keyspace's default.
+    pub(super) fn named_level(&self) -> Option<Consistency> {
+        let is_serial =
+            !self.conditions.is_empty() || matches!(self.mutation, Mutation::Edit { .. });
+        let serial = is_serial.then_some(dunlin_protocol::Level::Serial.into());
+        serial.or(self.draft.consistency)
     }
 
     /// Returns the length and BLAKE3 of the value of a put.

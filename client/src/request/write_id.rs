@@ -189,7 +189,14 @@ impl WriteId {
         };
         // Any other change of the default applies at once.
         let has_crossed = is_weak(level, factor) != is_weak(now.0, now.1);
-        let level = if has_crossed { level } else { now.0 };
+        // After a name swap, the present default is that of another keyspace.
+        let client = &draft.client;
+        let is_renamed = !self.follows_renames(&client.core.names(), client.keyspace());
+        let level = if has_crossed || is_renamed {
+            level
+        } else {
+            now.0
+        };
         let named = match level {
             // Naming `serial` would tell proposers that no copy was plain.
             Consistency::Level(Level::Serial) => has_crossed.then_some(Level::Quorum.into()),

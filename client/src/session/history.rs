@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use dunlin_protocol::{Key, KeyspaceId, Millis, RequestOptions, Stamp, Times};
+use dunlin_protocol::{Consistency, Key, KeyspaceId, Level, Millis, RequestOptions, Stamp, Times};
 
 /// Maximum number of keys that a session remembers.
 const MAX_KEYS: usize = 16_384;
@@ -32,6 +32,8 @@ pub(crate) struct History {
     pub(crate) highest: Stamp,
     /// Whether the session came from a token.
     pub(crate) is_resumed: bool,
+    /// Whether the application has asked for the session. Only then do all quorum reads count.
+    pub(crate) is_explicit: bool,
     /// Whether the caller keeps no session, so that its earlier writes are unknown.
     pub(crate) is_untracked: bool,
 }
@@ -50,6 +52,34 @@ impl History {
         if self.keys.len() > MAX_KEYS {
             self.keep(MAX_KEYS / 2);
         }
+    }
+
+    /// Returns whether the session takes a read at this level like a write of its own.
+    pub(crate) fn confirms_at(&self, level: Consistency) -> bool {
+        use Level::{All, Quorum, Serial};
+        self.is_explicit
+            && matches!(
+                level,
+                Consistency::EachQuorum | Consistency::Level(Quorum | Serial | All)
+            )
+    }
+
+    /// Notes an acknowledged version. That of a retry or of an outcome query may be older than one
+    /// that the session has forgotten, and must not stand in for it.
+    pub(crate) fn note_write(&mut self, key: (KeyspaceId, &Key), version: Stamp, by: Millis) {
+        if version < self.highest_forgotten && !self.keys.contains_key(&hash(key.0, key.1)) {
+            self.forgotten = self.forgotten.max(by);
+        } else {
+            self.note(key, version, by);
+        }
+    }
+
+    /// Notes writes up to this version, whose keys may be any.
+    pub(crate) fn note_unnamed(&mut self, version: Stamp, by: Millis) {
+        self.keep(0);
+        self.forgotten = self.forgotten.max(by);
+        self.highest_forgotten = self.highest_forgotten.max(floor_of(version));
+        self.highest = self.highest.max(self.highest_forgotten);
     }
 
     /// Notes a version that was read. Its write may still be in flight.
@@ -189,6 +219,7 @@ impl History {
             highest_forgotten: highest.unwrap_or_default(),
             highest: highest.max(latest).unwrap_or_default(),
             is_resumed: true,
+            is_explicit: true,
             is_untracked: false,
         })
     }
@@ -227,7 +258,7 @@ mod tests {
     }
 
     fn terms(history: &History, number: u64) -> (Stamp, Millis) {
-        let mut options = RequestOptions::at(dunlin_protocol::Consistency::Session);
+        let mut options = RequestOptions::at(Consistency::Session);
         history.complete((KeyspaceId::DEFAULT, &key(number)), &mut options);
         (options.session_version, options.acknowledged_by)
     }

@@ -53,7 +53,8 @@ impl Naming {
         let Some(client) = self.client.take() else {
             return;
         };
-        if let Some(id) = client.keyspace_id() {
+        let recalled = client.recalled_keyspace().filter(|_| self.wanted.is_none());
+        if let Some(id) = recalled.or_else(|| client.keyspace_id()) {
             headers.insert(HEADER, id.0.into());
         }
         headers.insert(CLOCK, WriteId::floor(&client).into());

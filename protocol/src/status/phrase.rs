@@ -23,6 +23,9 @@ pub const LATE: &str = "the transaction did not get all its keys in time";
 /// The refusal of a transaction that another id may avoid. Nodes send it to clients of other
 /// builds, so it never changes.
 pub const NO_PLACE: &str = "the partition that would store this transaction's outcome is unavailable or full: a new id selects another";
+/// Why an id is not applied. The HTTP clients look for the word "rename", so it never changes.
+pub const BEFORE_RENAME: &str =
+    "the operation id is older than a rename of the keyspace: use a new id";
 /// Follows the name of a keyspace in a refusal that has its own advice.
 pub const IS_MERGING: &str = "is a merging keyspace, and";
 

@@ -245,12 +245,6 @@ impl Quorums {
         !self.old.is_empty() && self.old.without(self.followers[0]).is_empty()
     }
 
-    /// Whether that is because of a salvage, and not of lost replicas. Any replica may then hold
-    /// an older value than it has acknowledged.
-    pub fn follow_salvage(&self) -> bool {
-        self.needs_all_survivors() && self.old.len() == self.old_len
-    }
-
     /// Whether `set` is enough for a level, where each key has this number of replicas.
     pub fn meets(&self, level: Level, replicas: usize, set: ReplicaSet) -> bool {
         let missing = || self.all().without(set).len();

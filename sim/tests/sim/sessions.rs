@@ -303,3 +303,52 @@ fn a_client_that_only_writes_notices_that_a_wrong_time_was_undone() {
         });
     }
 }
+
+#[test]
+fn a_caller_without_a_session_reads_all_its_writes() {
+    cluster().run(async |net| {
+        let [eu, us] = clients(&net).await?.map(|it| it.without_session());
+        eu.put("k", "new").consistency(Session).await?;
+        assert!(us.get("k").consistency(Session).await?.is_some());
+        Ok(())
+    });
+}
+
+#[test]
+fn outcome_queries_and_serial_reads_leave_no_gap_in_a_session() {
+    let cluster = Cluster::new(3).regions([EU, US, "us-east-1"]);
+    cluster.steady().seeds(0..1).run(async |net| {
+        let (client, behind) = (net.client_in(US).await?, net.client_in(EU).await?);
+        let keys = ["a", "b"];
+        let first = client.draw_op_id();
+        for key in keys {
+            let put = client.put(key, "old").op_id(first);
+            put.consistency(Level::All).await?;
+        }
+        net.cut_off(EU);
+        let (id, writer) = (client.draw_op_id(), client.new_session());
+        let puts = keys.map(|key| writer.put(key, "new"));
+        writer.transact(puts).op_id(id).await?;
+        for other in 0..24 {
+            writer.put(format!("other{other}"), "").await?;
+        }
+
+        let evicted = client.resume_session(&writer.session_token())?;
+        evicted.outcome("a", first).await?;
+        let asker = client.new_session();
+        assert!(asker.transaction_outcome(id).await?.is_some());
+        let reader = client.new_session();
+        reader.get("a").consistency(Level::Serial).await?;
+        let mut reads = Vec::new();
+        for session in [asker, evicted, reader] {
+            let moved = behind.resume_session(&session.session_token())?;
+            reads.push(moved.get("a").consistency(Session).text().await.ok());
+        }
+        assert_eq!(
+            reads,
+            [None, None, None],
+            "that region has only the old value"
+        );
+        Ok(())
+    });
+}

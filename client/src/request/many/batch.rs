@@ -400,12 +400,19 @@ impl Draft {
         let is_session = terms.options.consistency == Consistency::Session;
         let present = self.client.present_in(terms.keyspace);
         let mut history = self.client.history();
+        let confirms = history.confirms_at(terms.options.consistency);
         for keyspace in former.chain([terms.keyspace]) {
             for (item, ItemAttempt { result, op_id, .. }) in items.iter().zip(results) {
                 let key = (keyspace, &item.key);
                 match (result, now) {
                     (BatchResult::Written | BatchResult::Superseded, Some(now)) => {
-                        history.note(key, *op_id, now.max(op_id.wall()))
+                        history.note_write(key, *op_id, now.max(op_id.wall()))
+                    }
+                    (BatchResult::Read { version, .. }, Some(now))
+                        if confirms && !version.is_zero() =>
+                    {
+                        let version = version.unless_future(present);
+                        history.note_write(key, version, now.max(version.wall()))
                     }
                     (BatchResult::Written | BatchResult::Superseded, None) => {
                         history.note_read(key, *op_id)

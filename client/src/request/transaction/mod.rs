@@ -79,7 +79,15 @@ impl Client {
     pub async fn transaction_outcome(&self, op_id: OpId) -> Result<Option<Vec<ItemResult>>, Error> {
         self.require_for_transactions(Version::TRANSACTIONS, "a transaction")
             .await?;
-        self.query_transaction(op_id, None).await
+        let results = self.query_transaction(op_id, None).await?;
+        // The results name no keys.
+        if let Some(version) = results.iter().flatten().map(|it| it.version).max() {
+            let now = self.cluster_time();
+            let version = version.unless_future(now);
+            let by = now.unwrap_or(op_id.wall() + dunlin_protocol::Times::default().op_lifetime);
+            self.history().note_unnamed(version, by);
+        }
+        Ok(results)
     }
 
     pub(super) async fn query_transaction(

@@ -16,7 +16,8 @@ pub(super) struct TokenInBody;
 /// Gives a request its session, if it wants one.
 pub(super) fn begin(app: &App, request: &mut Request) -> Result<Option<Session>, Problem> {
     let (uri, headers) = (request.uri(), request.headers());
-    if !Target::is_in(uri.path()) || !Session::is_wanted(headers, uri.query()) {
+    let has_keys = Target::is_in(uri.path()) || uri.path().starts_with("/v1/transactions/");
+    if !has_keys || !Session::is_wanted(headers, uri.query()) {
         return Ok(None);
     }
     let session = Session::resume(&app.link.client()?, headers)?;

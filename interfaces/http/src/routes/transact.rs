@@ -175,6 +175,7 @@ pub(super) async fn transact(
         KeyspacePath,
         ("outcome" = String, Query, description = "Its Idempotency-Key, or the operation id from its error"),
         Choices,
+        WithSession,
     ),
     responses(
         (status = 200, description = "The outcome", body = TransactionOutcome<'_>),
@@ -198,7 +199,7 @@ pub(super) async fn transaction_outcome(
     let id = id.ok_or_else(|| Problem::invalid("name the transaction with `?outcome=ID`"))?;
     headers::refuse_conditions(&head.headers, "an outcome has no version")?;
     let client = app.keyspace_for_keys(&target.keyspace, &rights, Right::Write);
-    let client = deadline.bound(client).await??;
+    let client = session::enter(&head.extensions, deadline.bound(client).await??);
     Pass::bind(&head.extensions, &client, Right::Write);
     if let Some(now) = client.cluster_time() {
         operation_id::check(id, now)?;

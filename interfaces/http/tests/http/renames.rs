@@ -142,13 +142,17 @@ async fn a_retry_with_several_etags_needs_no_keyspace_of_the_name() {
     let (etags, id) = (etags.join(", "), admin.draw_op_id().to_string());
     let headers = [("If-Match", &*etags), ("Idempotency-Key", &*id)];
     let mut put = || {
-        http.send("PUT", "/v1/kv/live/a", &headers, b"1")
-            .expect(204)
-            .etag()
+        let served = http
+            .send("PUT", "/v1/kv/live/a", &headers, b"1")
+            .expect(204);
+        let keyspace = served.header("dunlin-keyspace-id").map(str::to_owned);
+        (served.etag(), keyspace)
     };
     let first = put();
-    admin.rename_keyspace("live", "old").await.expect("renamed");
-    assert_eq!(put(), first);
+    for (from, to) in [("live", "old"), ("other", "live")] {
+        admin.rename_keyspace(from, to).await.expect("renamed");
+        assert_eq!(put(), first, "after `{from}` became `{to}`");
+    }
 }
 
 #[tokio::test]

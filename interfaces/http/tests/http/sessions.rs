@@ -25,7 +25,14 @@ fn a_request_has_the_session_of_its_header_and_no_other() {
         http.send("PUT", b, &[], b"2").expect(204).header(SESSION),
         None
     );
-    let other = http.send("GET", b, &[(SESSION, "new")], b"").expect(200);
+    let other = http
+        .send(
+            "GET",
+            &format!("{b}?consistency=one"),
+            &[(SESSION, "new")],
+            b"",
+        )
+        .expect(200);
     assert_eq!(token(&other), empty);
 
     for damaged in [&second[..second.len() - 1], "x", "\u{e9}"] {

@@ -180,6 +180,11 @@ impl Session {
 
     async fn flush(&mut self, keyspaces: &[String], mode: &[Bytes]) -> Result<Reply, Reply> {
         check_flush_mode(mode)?;
+        let mut own = None;
+        if self.level() == Some(dunlin_client::Consistency::Session) {
+            self.refresh_target().await?;
+            own = self.target.as_ref().map(|it| it.client.clone());
+        }
         let (by, host, token) = (self.identity(), &*self.host, self.chosen.token.as_deref());
         let audit =
             |keyspace| AuditEntry::begin("redis", "keyspace.flush", keyspace, &by, host.address());
@@ -207,7 +212,10 @@ impl Session {
             boxed(client.resolve_keyspace())
                 .await
                 .map_err(|error| fail(audit(keyspace), error))?;
-            clients.push(client);
+            clients.push(
+                own.iter()
+                    .fold(client, dunlin_client::Client::in_session_of),
+            );
         }
         for (keyspace, client) in keyspaces.iter().zip(clients) {
             let target = Target::new(

@@ -112,7 +112,8 @@ impl Target {
         Ok(Some(sum.map_or_else(|| lost(written), Reply::Integer)))
     }
 
-    /// A condition could miss a value that was written below a quorum, and leave it in place.
+    /// A condition could miss a value that was written below a quorum, and leave it in place. It
+    /// would also wait for no more than a quorum.
     async fn delete_plainly(&self, key: &Bytes) -> Result<Reply, Error> {
         let found = self
             .client
@@ -120,8 +121,8 @@ impl Target {
             .head_only()
             .consistency(self.client.level_before_write(self.write_level))
             .await?;
-        self.settle(self.write(key, None).consistency(self.write_level).await)
-            .await?;
+        let deleted = self.write(key, None).consistency(self.write_level).await;
+        self.settle(deleted, self.write_level).await?;
         Ok(Reply::flag(found.is_some()))
     }
 }

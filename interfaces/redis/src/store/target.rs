@@ -23,7 +23,7 @@ pub(crate) struct Target {
     /// Whether a condition sees every write that was acknowledged at the write level.
     pub(super) has_conditions: bool,
     pub(super) is_pinned: bool,
-    has_quota: bool,
+    has_request_quota: bool,
     pub(crate) context: Context,
 }
 
@@ -39,17 +39,14 @@ impl Target {
         let write_level = levels.write(&client);
         let is_quorum = matches!(
             write_level,
-            Some(
-                Consistency::EachQuorum
-                    | Consistency::Level(Level::Serial | Level::Quorum | Level::All)
-            )
+            Some(Consistency::Level(Level::Serial | Level::Quorum))
         );
         Self {
             read_level: levels.read(&client),
             write_level,
             overlaps: config.splits || chosen.is_some_and(|it| it != Level::Serial.into()),
             is_pinned: false,
-            has_quota: keyspace.is_some_and(|it| it.max_requests > 0 || it.max_bytes > 0),
+            has_request_quota: keyspace.is_some_and(|it| it.max_requests > 0),
             has_conditions: is_quorum && !is_serial_off(&client),
             context: Context {
                 now: 0,
@@ -86,13 +83,13 @@ impl Target {
         self.write_level == Level::Serial.into()
     }
 
-    /// Returns whether bare writes may share a transaction. Its stored results would count towards
-    /// a byte quota, and a failed attempt towards a request quota.
+    /// Returns whether bare writes may share a transaction. A failed attempt would count towards
+    /// a request quota.
     pub(crate) fn allows_groups(&self) -> bool {
         self.is_serial()
             && self.has_conditions
             && !self.overlaps
-            && !self.has_quota
+            && !self.has_request_quota
             && !self
                 .client
                 .keyspace_id()
@@ -132,13 +129,17 @@ impl Target {
         }
     }
 
-    /// Finds out what became of a write that is in doubt.
-    pub(super) async fn settle(&self, ended: Result<Written, Error>) -> Result<Written, Error> {
+    /// Finds out what became of a write at this level that is in doubt.
+    pub(super) async fn settle(
+        &self,
+        ended: Result<Written, Error>,
+        level: Option<Consistency>,
+    ) -> Result<Written, Error> {
         let Err(Error::Indefinite(doubt)) = ended else {
             return ended;
         };
         let is_full = doubt.message.contains(Status::DiskFull.code());
-        match dunlin_client::boxed(self.client.settle(doubt)).await {
+        match dunlin_client::boxed(self.client.settle_at(doubt, level)).await {
             Settled::Applied(written) => Ok(written),
             Settled::NotApplied(_) if is_full => Err(refusal(Status::DiskFull, "")),
             Settled::NotApplied(reason) => Err(reason),
@@ -148,7 +149,8 @@ impl Target {
 
     /// Sends a write with a condition, which is serial at every level.
     pub(super) async fn decide(&self, write: Write) -> Result<Written, Error> {
-        self.settle(write.consistency(Level::Serial).await).await
+        let level = Level::Serial.into();
+        self.settle(write.consistency(level).await, level).await
     }
 }
 

@@ -16,7 +16,7 @@ use super::snapshot::Snapshot;
 use super::step::{Replies, Step};
 use super::target::Target;
 use super::updates::{Updates, may_spare_others};
-use crate::command::Kind;
+use crate::command::{Change, Kind, Op};
 use crate::memory::Lease;
 use crate::resp::Reply;
 
@@ -86,7 +86,11 @@ impl Wave {
         if let Some(group) = index.map(|it| &mut self.groups[it]) {
             let joint = step.kind_after(group.kind);
             // A plain write must not become serial for being pipelined, nor the reverse.
-            if !target.is_serial() && (joint != kind || joint != group.kind) {
+            let is_delete = |it: &Step| matches!(it, Step::Op(Op::Delete));
+            let has_delete = is_delete(&step) || is_delete(&group.steps.as_slice()[0]);
+            if !target.is_serial() && (joint != kind || joint != group.kind)
+                || has_delete && !target.has_conditions
+            {
                 return Err(step);
             }
             group.kind = joint;
@@ -242,9 +246,13 @@ async fn write(
     if updates.has_losers() {
         boxed(updates.give_way(key, target)).await;
     }
-    if kind == Kind::Overwrite {
-        let (write, replies) = overwrite(key, steps, target).await?;
-        return target.settle(write.await).await.map(|_| replies);
+    if kind == Kind::Overwrite
+        && let Some((write, replies)) = overwrite(key, steps, target).await?
+    {
+        return target
+            .settle(write.await, target.write_level)
+            .await
+            .map(|_| replies);
     }
     if let [Step::Op(op)] = steps
         && let Some(reply) = boxed(target.apply_directly(key, op, updates)).await?
@@ -277,24 +285,28 @@ async fn write_each(
 }
 
 /// Returns the write for steps that begin by replacing the value, and their replies if it succeeds.
+/// Returns `None` if the first one is refused, because the old value then stays.
 async fn overwrite(
     key: &Bytes,
     steps: &[Step],
     target: &Target,
-) -> Result<(Write, Replies), Error> {
-    let mut snapshot = Snapshot::default();
-    let replies = if steps.iter().any(Step::has_absolute_expiry) {
-        let confirmed = Box::pin(target.confirmed()).await?;
-        snapshot.apply_all(steps, &confirmed).await?
-    } else {
-        snapshot.apply_all(steps, target).await?
-    };
-    Ok((
-        target
-            .write(key, snapshot.state.entry)
-            .consistency(target.write_level),
-        replies,
-    ))
+) -> Result<Option<(Write, Replies)>, Error> {
+    let confirmed;
+    let mut applying = target;
+    if steps.iter().any(Step::has_absolute_expiry) {
+        confirmed = Box::pin(target.confirmed()).await?;
+        applying = &confirmed;
+    }
+    let (mut snapshot, mut replies) = (Snapshot::default(), Replies::default());
+    for step in steps {
+        let reply = snapshot.apply(step, applying, &mut replies.lease).await?;
+        if snapshot.state.change == Change::Nothing {
+            return Ok(None);
+        }
+        replies.all.push_back(reply);
+    }
+    let write = target.write(key, snapshot.state.entry);
+    Ok(Some((write.consistency(target.write_level), replies)))
 }
 
 async fn read_batch(
@@ -319,16 +331,17 @@ async fn write_batch(groups: Vec<&mut Group>, target: &Target, updates: &Arc<Upd
         Vec::with_capacity(groups.len()),
         Vec::with_capacity(groups.len()),
     );
+    let mut exceptions = Vec::new();
     for group in groups {
         match overwrite(&group.key, group.steps.as_slice(), target).await {
-            Ok((write, replies)) => {
+            Ok(None) => exceptions.push(boxed(group.run(target, updates))),
+            Ok(Some((write, replies))) => {
                 writes.push(write);
                 waiting.push((group, replies));
             }
             Err(error) => group.progress = failed(error),
         }
     }
-    let mut exceptions = Vec::new();
     let mut results = InOrder::new(Batch::MAX_KEYS);
     for write in Client::start_batch(writes).await {
         results.push_started(write, |it| it, |it| (*it).into_future());
@@ -340,7 +353,10 @@ async fn write_batch(groups: Vec<&mut Group>, target: &Target, updates: &Arc<Upd
             continue;
         }
         exceptions.push(boxed(async move {
-            let written = target.settle(ended).await.map(|_| replies);
+            let written = target
+                .settle(ended, target.write_level)
+                .await
+                .map(|_| replies);
             group.conclude(written, target, updates).await;
         }));
     }

@@ -122,3 +122,22 @@ fn an_unconfirmed_clock_does_not_turn_a_write_into_a_delete() {
         Ok(())
     });
 }
+
+#[test]
+fn a_write_at_all_is_not_acknowledged_by_a_quorum() {
+    simulate(3, async |net, client| {
+        let redis = &mut connect(&client, |_| ());
+        check(
+            redis,
+            "DUNLIN.LEVEL all => +OK\nSET a 1 => +OK\nSET b 1 => +OK",
+        )
+        .await;
+        net.pause(3);
+        for command in ["SET a 2", "DEL b", "DEL b\nDEL b"] {
+            for reply in redis.pipeline(command).await? {
+                assert!(reply.starts_with('-'), "{command}: {reply}");
+            }
+        }
+        Ok(())
+    });
+}

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use dunlin_client::KeyspaceId;
+use dunlin_client::{KeyspaceId, Setting};
 use dunlin_redis::Caller;
 
 use crate::{ask, check, check_at_once, connect, simulate};
@@ -16,6 +16,8 @@ async fn count_to(redis: &mut Caller, sum: u64) {
 #[test]
 fn a_group_saves_round_trips_and_keeps_its_order() {
     simulate(3, async |net, client| {
+        let quota = [Setting::MaxBytes(1 << 30)];
+        client.alter_keyspace("default", &quota).await?;
         let mut times = Vec::new();
         let [single, grouped] = [
             connect(&client, |it| it.refuses = true),
@@ -68,6 +70,20 @@ fn each_command_gets_the_reply_that_it_would_get_alone() {
             all.push(replies);
         }
         assert_eq!(all[0], all[1]);
+        Ok(())
+    });
+}
+
+#[test]
+fn a_full_byte_quota_refuses_no_delete_of_a_group() {
+    simulate(3, async |net, client| {
+        count_to(&mut connect(&client, |_| ()), 1).await;
+        (client.alter_keyspace("default", &[Setting::MaxBytes(1)])).await?;
+        net.sleep(Duration::from_secs(30)).await;
+        let redis = &mut connect(&client, |_| ());
+        let pairs = String::from_iter((0..10).map(|it| format!("DEL k{it}\nINCR new{it}\n")));
+        redis.pipeline(pairs.trim()).await?;
+        check(redis, "EXISTS k0 k5 k9 new0 new5 new9 => :0").await;
         Ok(())
     });
 }

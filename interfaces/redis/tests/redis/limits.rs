@@ -191,3 +191,28 @@ fn refuses_merging(configure: fn(&mut dunlin_redis::Config)) {
         Ok(())
     });
 }
+
+#[test]
+fn a_transaction_over_a_limit_keeps_the_value_that_it_would_overwrite() {
+    simulate(1, async |_, client| {
+        let redis = &mut connect(&client, |it| it.max_value_len = 1_000);
+        let refused = "
+            MULTI => +OK
+            SET k new => +QUEUED
+            SETRANGE k 5000 x => +QUEUED
+            EXEC => -ERR..
+            GET k => old";
+        for level in ["serial", "quorum"] {
+            check(
+                redis,
+                &format!("DUNLIN.LEVEL {level} => +OK\nSET k old => +OK"),
+            )
+            .await;
+            check(redis, refused).await;
+            crate::check_at_once(redis, refused).await;
+            let beside_another = format!("SET other 1 => +OK\n{}", refused.trim());
+            crate::check_at_once(redis, &beside_another).await;
+        }
+        Ok(())
+    });
+}

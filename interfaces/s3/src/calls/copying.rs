@@ -56,6 +56,7 @@ impl Call {
         if is_guarded {
             // A change of metadata must not undo a concurrent write.
             conditions.if_match = Some(object.digests.etag);
+            conditions.version = Some(object.value.version);
         }
         let (key, len) = (self.head.key.clone(), object.value.len);
         let mut content = Content::of_value(object.value, 0..len);

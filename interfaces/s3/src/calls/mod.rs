@@ -53,10 +53,17 @@ pub(crate) struct Body {
 impl Call {
     pub(crate) async fn run(&self, operation: Operation, body: Body) -> Result<Response> {
         let response = self.dispatch(operation, body).await;
-        if (response.as_ref()).is_err_and(|it| it.code == Code::NoSuchBucket)
-            && Bucket::is_being_deleted(&self.front.link.client()?, &self.head.bucket)
-        {
-            return Err(Code::SlowDown.because("a deletion of the bucket is undecided: try again"));
+        if (response.as_ref()).is_err_and(|it| it.code == Code::NoSuchBucket) {
+            let (client, name) = (self.front.link.client()?, &self.head.bucket);
+            if Bucket::is_being_deleted(&client, name) {
+                let why = "a deletion of the bucket is undecided: try again";
+                return Err(Code::SlowDown.because(why));
+            }
+            // A node that was stalled may have bound the name to an earlier bucket.
+            let is_copy = self.head.header("x-amz-copy-source").is_some();
+            if !is_copy && client.topology().keyspace_named(name).is_some() {
+                return Err(Code::SlowDown.because("the bucket was replaced: try again"));
+            }
         }
         response
     }

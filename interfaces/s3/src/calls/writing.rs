@@ -98,6 +98,7 @@ async fn delete_listed(
     let conditions = Conditions {
         if_match: object.get("ETag").map(Into::into),
         if_none_match: None,
+        version: None,
     };
     let _reserved = reserve_for(budget, &conditions).await?;
     bucket.delete(object.require("Key")?, &conditions).await

@@ -121,6 +121,7 @@ impl Upload {
             let conditions = &Conditions {
                 if_match: stored.if_match.or(sent.if_match),
                 if_none_match: stored.if_none_match.or(sent.if_none_match),
+                version: None,
             };
             self.bucket.admit(conditions).await?;
             let work = boxed(async {

@@ -1,6 +1,6 @@
 //! `Conditions`: `If-Match` and `If-None-Match` on writes.
 
-use dunlin_client::{Condition, Level};
+use dunlin_client::{Condition, Level, Stamp};
 use dunlin_front::is_serial_off;
 use serde::{Deserialize, Serialize};
 
@@ -12,6 +12,9 @@ use crate::error::{Code, Error, Result};
 pub struct Conditions {
     pub if_match: Option<String>,
     pub if_none_match: Option<String>,
+    /// The version that `if_match` means. A change of metadata keeps the ETag.
+    #[serde(skip)]
+    pub version: Option<Stamp>,
 }
 
 /// Returns whether a list has this ETag or `*`. Like S3, it accepts ETags without quotes.
@@ -70,6 +73,9 @@ impl Bucket {
         };
         let matches = |list: &str| matches_etag(list, &object.digests.etag);
         let holds = conditions.if_match.as_deref().is_none_or(matches)
+            && conditions
+                .version
+                .is_none_or(|it| it == object.value.version)
             && !conditions.if_none_match.as_deref().is_some_and(matches);
         holds
             .then_some(Some(Condition::Version(object.value.version)))

@@ -173,6 +173,7 @@ impl Head {
         Conditions {
             if_match: self.header("if-match").map(Into::into),
             if_none_match: self.header("if-none-match").map(Into::into),
+            version: None,
         }
     }
 

@@ -16,6 +16,7 @@ pub(crate) async fn put(
     let conditions = Conditions {
         if_match: if_match.map(Into::into),
         if_none_match: None,
+        version: None,
     };
     let content = Content::of_bytes(value.to_owned().into());
     Ok(bucket
@@ -160,6 +161,28 @@ fn a_copy_reads_its_source_as_strongly_as_it_writes() {
         near.put("k", "crosses the WAN").await?;
         assert!(bucket.get("k").await?.is_none());
         assert!(bucket.source("k").await?.is_some());
+        Ok(())
+    });
+}
+
+#[test]
+fn a_version_guards_what_an_etag_cannot() {
+    Cluster::new(1).steady().seeds(0..1).run(async |net| {
+        let bucket = Bucket::new(&net.client().await?, None);
+        let etag = put(&bucket, "k", "same", None).await?;
+        let conditions = Conditions {
+            if_match: Some(etag),
+            if_none_match: None,
+            version: bucket.get("k").await?.map(|it| it.value.version),
+        };
+        put(&bucket, "k", "same", None).await?;
+        let content = Content::of_bytes("same".into());
+        let copied = bucket.put("k", content, Attributes::default(), &conditions);
+        assert!(
+            copied
+                .await
+                .is_err_and(|it| it.code == Code::PreconditionFailed)
+        );
         Ok(())
     });
 }

@@ -325,6 +325,7 @@ fn an_upload_that_must_fail_is_refused_early() {
             let bucket = Bucket::new(&client.in_keyspace(&name), None);
             let only_new = Conditions {
                 if_none_match: Some("*".into()),
+                version: None,
                 ..Conditions::default()
             };
             let upload = bucket

@@ -69,6 +69,12 @@ fn check_last_witness(mut net: Net, keyspace: KeyspaceId) {
     net.pass_seconds(2);
     let found = net.operate(0, within(keyspace, read(&key, Level::Serial)));
     assert_eq!(found.status, Status::ReadTimeout, "{}", found.message);
+    let topology = net.nodes[0].placement().topology();
+    let replicas = topology.replicas(keyspace, topology.partition_of(keyspace, key.as_bytes()));
+    if replicas.expect("placed").relies_on_followers() {
+        let found = net.operate(0, within(keyspace, read(&key, Level::One)));
+        assert_ne!(found.status, Status::NotFound, "one survivor has the key");
+    }
 
     net.hold(is_cut);
     net.deliver_held(|m| !is_cut(m));

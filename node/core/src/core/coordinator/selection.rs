@@ -73,7 +73,7 @@ impl Selection {
             return Self::of(keyspace, Access::Write, options, list, cx);
         }
         let near = Self::near(keyspace, options, fresh, list, cx);
-        let near = near.filter(|_| !list.quorums.follow_salvage());
+        let near = near.filter(|_| !list.quorums.needs_all_survivors());
         near.map_or_else(|| Self::of(keyspace, Access::Read, options, list, cx), Ok)
     }
 
@@ -105,9 +105,10 @@ impl Selection {
             let stronger = RequestOptions::at(options.consistency.in_any_region());
             return Self::of(keyspace, access, &stronger, list, cx);
         }
-        // A salvage may have uncovered an overwritten value (docs/protocol.md 2.5).
+        // A survivor may have copied nothing yet, or a salvage may have uncovered an overwritten
+        // value (docs/protocol.md 2.5).
         if access == Access::Read
-            && list.quorums.follow_salvage()
+            && list.quorums.needs_all_survivors()
             && let Ok(it) = &selection
             && (matches!(it.scope, Scope::Within(_)) || !it.level.is_quorum(list.replicas))
         {
@@ -185,8 +186,16 @@ impl Selection {
                 Scope::Within(ReplicaSet::from_iter([own])),
                 name,
             );
+            // A write that was in doubt may spread long after the time that the session assumes.
+            let least = options.session_version;
+            let is_known = name == Consistency::Session && !least.is_zero();
+            let near = if is_known {
+                Near::Version(least)
+            } else {
+                Near::Fresh(age)
+            };
             return Some(Self {
-                near: Some(Near::Fresh(age)),
+                near: Some(near),
                 ..selection
             });
         }

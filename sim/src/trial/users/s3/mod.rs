@@ -289,6 +289,7 @@ impl Creators {
         Conditions {
             if_match: None,
             if_none_match: (!self.races.borrow()[key].is_unconditional).then(|| "*".to_owned()),
+            version: None,
         }
     }
 
