@@ -3,7 +3,7 @@
 
 use std::fmt::Display;
 
-use dunlin_protocol::{Consistency, Mutation, Stamp, Status, Tick};
+use dunlin_protocol::{Consistency, Level, Mutation, Stamp, Status, Tick};
 
 use super::{Case, Findings};
 use crate::checker::history::Value;
@@ -166,12 +166,12 @@ impl Case<'_> {
     fn obliges(self, write: &OpRecord, read: &OpRecord) -> Option<Invariant> {
         use Consistency::{Bounded, EachQuorum, LocalQuorum, Session};
         let is_before = write.returned < read.invoked;
-        // After the loss of a majority, reads below a quorum may meet replicas that still copy.
+        // Before version 3, reads below a quorum may meet replicas that still copy after a loss.
         let mut losses = self
             .key
             .losses
             .iter()
-            .filter(|it| it.has_quorum && it.time.start <= read.returned);
+            .filter(|it| it.has_quorum && it.is_unrecorded && it.time.start <= read.returned);
         let is_copying = losses.any(|it| !self.is_calm_between(it.time.start, read.invoked));
         match (read.intent.level, write.intent.level) {
             (level, _)
@@ -180,6 +180,7 @@ impl Case<'_> {
                 None
             }
             _ if self.spread_at(write).is_some_and(|at| at < read.invoked) => Some(lasts(write)),
+            (Consistency::Level(Level::All), _) => is_before.then(|| lasts(write)),
             _ if !write.is_covered() || read.is_region_outdated => None,
             (LocalQuorum, EachQuorum) => is_before.then_some(Invariant::EveryRegionSees),
             (LocalQuorum, LocalQuorum) => {

@@ -66,9 +66,20 @@ impl Watcher {
             };
             let mut watch = journal.insist("watch", begin).await;
             let (name, began) = (watch.client().keyspace().to_owned(), journal.now());
+            // A reader may save its token less often than its copy.
+            let mut checkpoint = (token.is_none() && random.chance(0.5)).then(|| watch.token());
             loop {
                 match watch.next().await.expect("a watch ends with an error") {
-                    Ok(event) => self.apply(event),
+                    Ok(event) => {
+                        match event {
+                            WatchEvent::Reset if random.chance(0.5) => {
+                                checkpoint = Some(watch.token());
+                            }
+                            WatchEvent::Put(_) | WatchEvent::Delete { .. } => {}
+                            _ => checkpoint = None,
+                        }
+                        self.apply(event)
+                    }
                     Err(error) => {
                         // A rollback may give its keyspace another name (docs/protocol.md 2.11).
                         let renames = error.status() == Status::UnknownKeyspace;
@@ -98,13 +109,8 @@ impl Watcher {
                     break;
                 }
             }
-            token = Some(
-                watch
-                    .token()
-                    .to_string()
-                    .parse()
-                    .expect("a token can be read"),
-            );
+            let saved = checkpoint.unwrap_or_else(|| watch.token()).to_string();
+            token = Some(saved.parse().expect("a token can be read"));
             drop(watch);
             journal.pause(random.millis(0, 200)).await;
         }
