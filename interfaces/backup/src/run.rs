@@ -43,6 +43,8 @@ pub struct Skipped {
     pub code: String,
     /// The text of the error.
     pub reason: String,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) created: Option<Millis>,
 }
 
 impl Skipped {
@@ -51,7 +53,13 @@ impl Skipped {
     }
 
     /// Whether a keyspace of another run is this one.
-    pub(crate) fn is(&self, id: KeyspaceId, name: &str) -> bool {
-        self.id.map_or(self.name == name, |own| own == id)
+    pub(crate) fn is(&self, id: KeyspaceId, name: &str, created: Option<Millis>) -> bool {
+        self.id.is_none_or(|own| own == id)
+            && (self.name == name || self.id.is_some() && !is_reused(self.created, created))
     }
+}
+
+/// Whether two creation times of one id show that a rollback has given it to another keyspace.
+pub(crate) fn is_reused(one: Option<Millis>, other: Option<Millis>) -> bool {
+    one.zip(other).is_some_and(|(one, other)| one != other)
 }

@@ -23,6 +23,8 @@ const LOOK_PERIOD: Duration = Duration::from_secs(60);
 #[derive(Debug)]
 pub(super) struct Base {
     pub(super) keyspaces: BTreeMap<KeyspaceId, Saved>,
+    /// The states that a full run does not build on. Their cursors can still show a rollback.
+    pub(super) replaced: BTreeMap<KeyspaceId, Saved>,
     /// The manifests and leases that protect all this from a prune.
     pub(super) sources: Vec<Path>,
     /// The unfinished runs whose chunks may be used.
@@ -53,6 +55,7 @@ impl Base {
         let finished = catalog.0.first().map_or(Stamp::ZERO, |name| name.id);
         let mut base = Self {
             keyspaces: BTreeMap::new(),
+            replaced: BTreeMap::new(),
             sources: Vec::new(),
             owners: Vec::new(),
             is_full: options.is_full || catalog.0.is_empty(),
@@ -114,7 +117,8 @@ impl Base {
                 .any(|(name, it)| is_open(name, it) && it.scope.is_none_or(|it| it == scope));
         let is_full = options.is_full || base.resumes_full;
         if is_full {
-            (base.keyspaces, base.sources) = Default::default();
+            base.replaced = std::mem::take(&mut base.keyspaces);
+            base.sources.clear();
             base.is_full = true;
         }
         for (name, claim) in claims {

@@ -22,6 +22,7 @@ use crate::error::Error;
 use crate::format::{Saved, Settings};
 use crate::pace::{RETRY_TIMEOUT, joined};
 use crate::progress::Progress;
+use crate::run::is_reused;
 
 /// The number of lanes that share the partitions of a keyspace, and run at the same time.
 const LANES: usize = 8;
@@ -196,7 +197,10 @@ impl Reading<'_> {
         let backup = &*self.backup;
         let client = &backup.client;
         let base = backup.base.as_ref().expect("the work has one");
+        let created = client.created_at(keyspace.id);
         let before = base.keyspaces.get(&keyspace.id);
+        let before = before.filter(|it| !is_reused(it.created, created));
+        let replaced = base.replaced.get(&keyspace.id);
         let kept = backup.kept.1.get(&keyspace.id).copied().unwrap_or(0);
         let saved = Saved {
             id: keyspace.id,
@@ -211,6 +215,7 @@ impl Reading<'_> {
             layers: before.map_or(Vec::new(), |it| it.layers.clone()),
             check: backup.check_of(before, self.id),
             loss: before.and_then(|it| it.loss),
+            created,
         };
         let pass = Pass {
             client: client.in_keyspace(&keyspace.name).pinned_to(keyspace.id),
@@ -229,6 +234,7 @@ impl Reading<'_> {
             limit_bytes: None,
             is_held: backup.held.is_some(),
             has_layers: !saved.layers.is_empty(),
+            replaced: replaced.map_or(Vec::new(), |it| it.cursors.clone()),
         };
         (pass, saved)
     }

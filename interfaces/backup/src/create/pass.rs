@@ -25,6 +25,8 @@ use crate::progress::Progress;
 const FAR_VALUES: usize = 4;
 /// The size of a short pass's pages. All of them together hold as much as one full pass.
 const SHORT_PAGE_BYTES: u32 = 32 << 10;
+/// The size of a page that is read only to find a loss.
+const PROBE_BYTES: u32 = 1 << 10;
 
 /// One pass over a keyspace. Each **lane** reads a range of partitions, and one writer takes the
 /// pages of all, so that a small run has one file.
@@ -47,6 +49,8 @@ pub(super) struct Pass {
     pub(super) has_layers: bool,
     /// Whether transactions are held back. A scan would not wait for those in flight.
     pub(super) is_held: bool,
+    /// The cursors of the state that a full run replaces.
+    pub(super) replaced: Vec<Option<String>>,
 }
 
 /// The outcome of a pass.
@@ -217,7 +221,11 @@ impl Pass {
         let partitions = (lane * width..(lane + 1) * width).map(|it| PartitionId(it as u16));
         let mut open = BTreeSet::from_iter(partitions.clone());
         let timeout = self.feed_timeout();
-        let changes = self.client.changes().partitions(partitions).since(since);
+        let changes = self
+            .client
+            .changes()
+            .partitions(partitions.clone())
+            .since(since);
         let mut changes = changes
             .mark_claims()
             .fresh_since(self.started)
@@ -300,6 +308,20 @@ impl Pass {
         let _ = sender
             .send(LaneEvent::Cursor(lane, Some(changes.token())))
             .await;
+        let replaced = self.replaced.get(lane).and_then(Option::as_ref);
+        if let Some(token) = replaced.and_then(|text| text.parse::<ChangeToken>().ok()) {
+            // Only an earlier token shows a rollback, before which prunes must keep a run.
+            let probe = self
+                .client
+                .changes()
+                .partitions(partitions)
+                .since(Some(token));
+            let mut probe = probe.page_bytes(PROBE_BYTES).timeout(timeout);
+            let _ = Box::pin(probe.next()).await;
+            if probe.has_found_loss() {
+                let _ = sender.send(LaneEvent::Loss).await;
+            }
+        }
         Ok(())
     }
 

@@ -58,6 +58,7 @@ impl Failed {
             name: name.to_owned(),
             code: error.status().code().to_owned(),
             reason: error.to_string(),
+            created: None,
         };
         Self { skipped, error }
     }

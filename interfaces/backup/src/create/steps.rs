@@ -14,7 +14,7 @@ use crate::format::{Choice, Claim, Manifest, Name, RunName};
 use crate::keys::renew_key_files;
 use crate::layer::Segments;
 use crate::lease::Lease;
-use crate::run::Run;
+use crate::run::{Run, Skipped};
 
 impl Backup {
     /// Tries to make a run, which may be partial. Fails if it can save no keyspace.
@@ -71,7 +71,10 @@ impl Backup {
 
     fn manifest(&self, id: Stamp, work: &Work, survey: &Survey) -> Manifest {
         let base = self.base.as_ref().expect("the work has one");
-        let skipped = Vec::from_iter(survey.failed.iter().map(|it| it.skipped.clone()));
+        let skipped = Vec::from_iter(survey.failed.iter().map(|it| Skipped {
+            created: it.skipped.id.and_then(|id| self.client.created_at(id)),
+            ..it.skipped.clone()
+        }));
         let mut keyspaces = Vec::from_iter(base.keyspaces.values().cloned());
         keyspaces.retain(|saved| skipped.iter().all(|it| it.id != Some(saved.id)));
         let asked = RunName::scope_of(&self.options.keyspaces);
@@ -89,10 +92,8 @@ impl Backup {
             .held
             .as_ref()
             .is_some_and(|it| it.covers(&keyspaces, self.client.draw_op_id().wall()));
-        let (cluster, members) = (
-            survey.topology.cluster,
-            survey.topology.members.iter().take(8),
-        );
+        let (cluster, members) = (survey.topology.cluster, &survey.topology.members);
+        let members = members.iter().take(8).chain(members.last());
         let cors = |id: &_| Some((*id, self.cors.get(id)?.1.clone()?));
         Manifest {
             name: RunName {
@@ -227,6 +228,7 @@ impl Backup {
         let base = self.base.as_mut().expect("the work has one");
         (base.sources, base.owners) = (vec![manifest.name.path()], Vec::new());
         (base.is_full, base.newest) = (false, manifest.name.id);
+        base.replaced.clear();
         self.work = None;
         // The manifest does not protect the layers of skipped keyspaces, so the base forgets them.
         // If this work has checkpointed any, its lease stays, and the retry resumes from there.

@@ -38,7 +38,8 @@ pub(crate) struct Manifest {
     /// Whether it only prepares such a run.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) precedes_hold: bool,
-    /// The directories of the first members, which tell bootstraps apart. Empty before 0.1.3.
+    /// The directories of the first members, which tell bootstraps apart, and of the last one,
+    /// whose join a rollback undoes first. Empty before 0.1.3.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) members: BTreeMap<NodeId, DataId>,
     /// `None` if the tokens could not be read.
@@ -125,6 +126,9 @@ pub(crate) struct Saved {
     /// The last run that found that the cluster may have lost writes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) loss: Option<Stamp>,
+    /// When the keyspace was created, if known. A rollback may give its id to another one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) created: Option<Millis>,
 }
 
 /// When the layers of a keyspace were found intact.

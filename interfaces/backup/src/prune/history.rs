@@ -4,14 +4,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use dunlin_protocol::{Epoch, KeyspaceId, Millis, Stamp};
+use dunlin_protocol::{DataId, Epoch, KeyspaceId, Millis, NodeId, Stamp};
 use futures_util::StreamExt;
 
 use super::Retention;
 use crate::catalog::ranked;
 use crate::error::Error;
 use crate::format::{Choice, Manifest, Name, RunName};
-use crate::run::Skipped;
+use crate::run::{Skipped, is_reused};
 use crate::store::Store;
 
 /// How long the last held run and the last run before a loss stay, whatever the rules say.
@@ -27,8 +27,8 @@ pub(super) struct History(Vec<(RunName, Arc<Contents>)>);
 #[derive(PartialEq)]
 struct Contents {
     choice: Choice,
-    /// The name and the origin of each keyspace.
-    saved: BTreeMap<KeyspaceId, (String, Stamp)>,
+    /// The name, the origin and the creation time of each keyspace.
+    saved: BTreeMap<KeyspaceId, (String, Stamp, Option<Millis>)>,
     skipped: Vec<Skipped>,
     has_tokens: bool,
     is_held: bool,
@@ -37,6 +37,8 @@ struct Contents {
     /// For each keyspace that may have lost writes, the last run that found this.
     losses: BTreeSet<(KeyspaceId, Stamp)>,
     last_loss: (Epoch, Epoch),
+    epoch: Epoch,
+    members: BTreeMap<NodeId, DataId>,
 }
 
 impl Contents {
@@ -50,8 +52,10 @@ impl Contents {
                 .filter_map(|it| Some((it.id, it.loss?)))
                 .collect(),
             last_loss: manifest.map(|it| it.last_loss).unwrap_or_default(),
+            epoch: manifest.map(|it| it.epoch).unwrap_or_default(),
+            members: manifest.map(|it| it.members.clone()).unwrap_or_default(),
             saved: saved
-                .map(|it| (it.id, (it.name.clone(), it.origin)))
+                .map(|it| (it.id, (it.name.clone(), it.origin, it.created)))
                 .collect(),
             skipped: skipped
                 .map(|it| Skipped {
@@ -73,8 +77,21 @@ impl Contents {
         if skipped.is_system() {
             self.has_tokens
         } else {
-            self.saved.iter().any(|(id, it)| skipped.is(*id, &it.0))
+            self.saved
+                .iter()
+                .any(|(id, it)| skipped.is(*id, &it.0, it.2))
         }
+    }
+
+    /// Whether the cluster may have lost writes of a keyspace since an earlier run. A member that
+    /// has left looks like one whose join was rolled back.
+    fn follows_loss(&self, before: &Self, id: KeyspaceId) -> bool {
+        let created = |run: &Self| run.saved.get(&id).and_then(|it| it.2);
+        let is_gone = |(node, data): (&NodeId, &DataId)| self.members.get(node) != Some(data);
+        self.last_loss.1 > Epoch(0) && self.last_loss.1 != before.last_loss.0
+            || self.epoch > Epoch(0) && self.epoch < before.epoch
+            || !self.members.is_empty() && before.members.iter().any(is_gone)
+            || is_reused(created(self), created(before))
     }
 
     /// Whether the run shows that no keyspace had this name.
@@ -209,41 +226,40 @@ impl History {
         }
     }
 
-    /// Does the same for the losses that the topology records. A pass misses them if it is a full
-    /// one, or has never read from the lost nodes. The record names no keyspace, so all count.
+    /// Does the same for the losses and rollbacks that the topology shows. A pass misses them if it
+    /// has never read from the lost nodes, or cannot ask those that it has read from.
     fn keep_around_recorded_losses(&self, now: Millis, kept: &mut Kept) {
-        let mut last = BTreeMap::<KeyspaceId, (RunName, Epoch)>::new();
+        let mut last = BTreeMap::<KeyspaceId, (RunName, &Contents)>::new();
         for (run, contents) in self.0.iter().rev() {
-            let (at_start, at_end) = contents.last_loss;
-            let is_recent = at_end > Epoch(0) && now.since(run.ended) < GRACE;
+            let is_recent = now.since(run.ended) < GRACE;
             last.retain(|id, (before, known)| {
                 // The loss may have taken the whole keyspace. A damaged manifest shows nothing.
                 let is_next = contents.saved.contains_key(id)
                     || contents.choice == Choice::All
                         && !contents.saved.is_empty()
                         && contents.skipped.iter().all(|it| it.id != Some(*id));
-                if is_next && is_recent && *known != at_end {
+                if is_next && is_recent && contents.follows_loss(known, *id) {
                     for it in [*before, *run] {
                         kept.entry(it).or_insert_with(|| around_loss(run.id));
                     }
                 }
                 !is_next
             });
-            last.extend(contents.saved.keys().map(|id| (*id, (*run, at_start))));
+            last.extend(contents.saved.keys().map(|id| (*id, (*run, &**contents))));
         }
     }
 
     /// Keeps the last copy of a keyspace that was saved by name, perhaps to archive it before a
     /// drop.
     fn keep_named(&self, kept: &mut Kept) {
-        let (mut ids, mut names) = (BTreeSet::new(), BTreeSet::new());
+        let (mut ids, mut names) = (BTreeMap::new(), BTreeSet::new());
         for (run, contents) in &self.0 {
-            let is_last = |(id, it): &(&KeyspaceId, &(String, _))| {
-                !ids.contains(*id) && !names.contains(&it.0)
+            let is_last = |(id, it): &(&KeyspaceId, &(String, Stamp, Option<Millis>))| {
+                ids.get(*id).is_none_or(|later| is_reused(*later, it.2)) && !names.contains(&it.0)
             };
             if contents.choice == Choice::Named
                 && *run != self.0[0].0
-                && let Some((_, (name, _))) = contents.saved.iter().find(is_last)
+                && let Some((_, (name, ..))) = contents.saved.iter().find(is_last)
             {
                 let file = run.path();
                 kept.insert(
@@ -252,7 +268,7 @@ impl History {
                 );
             }
             if kept.contains_key(run) {
-                ids.extend(contents.saved.keys().copied());
+                ids.extend(contents.saved.iter().map(|(id, it)| (*id, it.2)));
                 names.extend(contents.saved.values().map(|it| &it.0));
             }
         }
@@ -263,7 +279,7 @@ impl History {
     fn keep_fullest(&self, kept: &mut Kept) {
         let (mut best, mut newest) = (BTreeMap::new(), BTreeMap::new());
         for (run, contents) in &self.0 {
-            for (id, (_, origin)) in &contents.saved {
+            for (id, (_, origin, _)) in &contents.saved {
                 newest.entry(id).or_insert(run);
                 let best = best.entry(id).or_insert((origin, run));
                 *best = (*best).max((origin, run));
@@ -285,7 +301,7 @@ impl History {
             for skipped in &contents.skipped {
                 let name = &skipped.name;
                 let good = good
-                    .entry((skipped.id, name))
+                    .entry((skipped.id, name, skipped.created))
                     .or_insert_with(|| self.select(&|it| it.makes_up_for(skipped)));
                 // A retry may have begun before the run, and ended after it.
                 let earlier = &good[good.partition_point(|it| ranks[it] < ranks[run])..];
@@ -306,7 +322,7 @@ impl History {
 
 fn around_loss(found: Stamp) -> String {
     format!(
-        "before or after the loss or rollback of a replica that run {found} has found, for a week"
+        "before or after the loss, rollback or removal of a replica that run {found} has found, for a week"
     )
 }
 
@@ -330,9 +346,10 @@ mod tests {
         let runs = [&minutes.map(|it| run(it, 0))[..], &[run(20, 7)]].concat();
         let contents = |run: &RunName| {
             let mut contents = Contents::of(*run, None);
-            contents
-                .saved
-                .insert(KeyspaceId(run.scope), (run.scope.to_string(), Stamp::ZERO));
+            contents.saved.insert(
+                KeyspaceId(run.scope),
+                (run.scope.to_string(), Stamp::ZERO, None),
+            );
             (*run, Arc::new(contents))
         };
         let history = History(runs.iter().map(contents).collect());

@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
-use dunlin_client::{Error::Precondition, Level};
+use dunlin_client::{Client, Error::Precondition, Level};
 use dunlin_protocol::ClusterSetting;
 use dunlin_protocol::message::SettingChange;
 use dunlin_protocol::system::{CORS, S3_SEED, Schedules};
 
-use super::Restore;
+use super::{Planned, Restore};
 use crate::error::Error;
 use crate::format::Service;
 use crate::pace::{RETRY_TIMEOUT, retry};
@@ -75,19 +75,23 @@ impl Restore {
         Ok(())
     }
 
-    pub(super) async fn restore_service(&self) -> Result<(), Error> {
-        for planned in self
-            .keyspaces
-            .iter()
-            .filter(|_| self.options.prefix.is_empty())
+    /// Writes the CORS rules with the keyspace's client. They count toward its quotas.
+    pub(super) async fn restore_cors(
+        &self,
+        planned: &Planned,
+        client: &Client,
+    ) -> Result<(), Error> {
+        if let Some(rules) = &planned.cors
+            && self.options.prefix.is_empty()
+            && retry(|| client.get(CORS)).await?.is_none()
         {
-            let Some(rules) = &planned.cors else { continue };
-            let client = self.client.in_keyspace(&planned.name);
             let put = || client.put(CORS, rules.to_vec()).ttl(Duration::ZERO);
-            if retry(|| client.get(CORS)).await?.is_none() {
-                retry(|| put().consistency(Level::Quorum)).await?;
-            }
+            retry(|| put().consistency(Level::Quorum)).await?;
         }
+        Ok(())
+    }
+
+    pub(super) async fn restore_service(&self) -> Result<(), Error> {
         if let Some(seed) = &self.service.s3_seed {
             let system = self.client.in_keyspace("system");
             match retry(|| system.put(S3_SEED, seed.to_vec()).if_absent()).await {

@@ -164,7 +164,7 @@ impl Sources {
                 let Some(saved) = manifest
                     .keyspaces
                     .iter()
-                    .find(|it| skipped.is(it.id, &it.name))
+                    .find(|it| skipped.is(it.id, &it.name, it.created))
                 else {
                     return true;
                 };

@@ -156,6 +156,7 @@ impl Restore {
                 ));
             }
             Box::pin(load.clone().run(planned, entry, period)).await?;
+            Box::pin(self.restore_cors(planned, client)).await?;
             retry(|| client.refresh_topology()).await?;
             if client.last_loss() == last_loss {
                 break;

@@ -10,10 +10,10 @@ use crate::interruptions::interrupt;
 use crate::retention::kept;
 use crate::{SECOND, Shelf, cluster, contents, fill};
 
-const HOME: &str = "eu-west-1";
-const LOST: &str = "eu-west-2";
+pub(crate) const HOME: &str = "eu-west-1";
+pub(crate) const LOST: &str = "eu-west-2";
 
-fn two_regions() -> Cluster {
+pub(crate) fn two_regions() -> Cluster {
     cluster(3).regions([HOME, HOME, LOST]).steady()
 }
 
@@ -22,7 +22,7 @@ async fn lose(net: &Net) {
     net.rebalanced().await;
 }
 
-fn only_in(region: &str) -> KeyspaceSettings {
+pub(crate) fn only_in(region: &str) -> KeyspaceSettings {
     KeyspaceSettings::default().regions(RegionSettings::default().replicas_in(region, 1))
 }
 

@@ -34,7 +34,7 @@ async fn failures(client: &Client) -> Result<Vec<String>> {
 }
 
 /// Creates a keyspace that cannot be read while any node is down.
-async fn fragile(client: &Client, name: &str) -> Result {
+pub(crate) async fn fragile(client: &Client, name: &str) -> Result {
     client
         .create_keyspace(name, &[Setting::Replicas(1)])
         .await?;

@@ -1,9 +1,15 @@
 //! Backups of a cluster that returns to a snapshot of its disks.
 
+use std::time::Duration;
+
+use dunlin_backup::Error;
 use dunlin_client::Setting;
 use dunlin_sim::Net;
 
 use crate::interruptions::interrupt;
+use crate::losses::{HOME, LOST, only_in, two_regions};
+use crate::partial::{fragile, partial};
+use crate::retention::kept;
 use crate::{SECOND, Shelf, cluster, connect, contents, fill};
 
 /// Restarts the only node with these files.
@@ -13,6 +19,15 @@ pub(crate) async fn roll_back(net: &Net, files: &[(String, Vec<u8>)]) {
     net.replace_files(1, files);
     net.restart(1);
     net.healed().await;
+}
+
+/// Returns the disks of three nodes to a snapshot, and starts the first `up` of them.
+async fn roll_back_three(net: &Net, snapshot: &[Vec<(String, Vec<u8>)>], up: usize) {
+    (1..=3).for_each(|node| net.crash(node));
+    net.sleep(SECOND).await;
+    (1..=3).for_each(|node| net.replace_files(node, &snapshot[node - 1]));
+    (1..=up).for_each(|node| net.restart(node));
+    net.sleep(20 * SECOND).await;
 }
 
 #[test]
@@ -56,6 +71,69 @@ fn a_follower_finds_a_keyspace_that_a_rollback_has_brought_back() {
         let writer = connect(&net).await?.in_keyspace("orders");
         fill(&writer, 0..3, "new").await?;
         assert!(follower.next().await?.changes >= 3);
+        Ok(())
+    });
+}
+
+#[test]
+fn a_prune_keeps_the_run_before_a_rollback_that_a_full_run_follows() {
+    cluster(1).run(async |net| {
+        let (client, shelf) = (connect(&net).await?, Shelf::new());
+        net.sleep(5 * SECOND).await;
+        let snapshot = net.files(1);
+        fill(&client, 0..5, "undone").await?;
+        let before = shelf.save(&client).await?.id;
+        roll_back(&net, &snapshot).await;
+        for count in [2, 3, 3] {
+            shelf.backup(&client, |it| it.is_full = true).once().await?;
+            let runs = kept(&shelf, 1, Duration::ZERO).await?;
+            assert_eq!((runs[0].id, runs.len()), (before, count));
+        }
+        Ok(())
+    });
+}
+
+#[test]
+fn a_prune_keeps_the_run_before_a_rollback_that_no_source_reports() {
+    two_regions().run(async |net| {
+        let (client, shelf) = (net.client_in(HOME).await?, Shelf::new());
+        client.create_keyspace_with("a", &only_in(HOME)).await?;
+        net.sleep(5 * SECOND).await;
+        let snapshot = [1, 2, 3].map(|node| net.files(node));
+        client.alter_keyspace_with("a", &only_in(LOST)).await?;
+        net.rebalanced().await;
+        fill(&client.in_keyspace("a"), 0..5, "undone").await?;
+        let backup = |client| shelf.backup(client, |it| it.keyspaces = vec!["a".to_owned()]);
+        let before = backup(&client).once().await?.id;
+        roll_back_three(&net, &snapshot, 2).await;
+        let later = net.client_in(HOME).await?;
+        for _ in 0..2 {
+            backup(&later).once().await?;
+            assert_eq!(kept(&shelf, 1, Duration::ZERO).await?[0].id, before);
+        }
+        Ok(())
+    });
+}
+
+#[test]
+fn a_keyspace_is_not_mistaken_for_the_undone_one_whose_id_it_has() {
+    cluster(3).run(async |net| {
+        let (client, shelf) = (connect(&net).await?, Shelf::new());
+        net.sleep(5 * SECOND).await;
+        let snapshot = [1, 2, 3].map(|node| net.files(node));
+        fragile(&client, "alice").await?;
+        shelf.save(&client).await?;
+        let id = client.topology().keyspace_named("alice").map(|it| it.id);
+        roll_back_three(&net, &snapshot, 3).await;
+        let client = connect(&net).await?;
+        fragile(&client, "bob").await?;
+        net.crash(3);
+        let (run, _) = partial(shelf.backup(&client, |_| ())).await?;
+        assert_eq!(run.skipped[0].id, id);
+        let plan = shelf.plan(&client, |it| {
+            (it.keyspaces, it.new_name) = (vec!["bob".to_owned()], Some("copy".to_owned()));
+        });
+        assert!(matches!(plan.await.err(), Some(Error::NoRun(_))));
         Ok(())
     });
 }

@@ -3,7 +3,7 @@
 use std::sync::{Arc, Mutex};
 
 use dunlin_backup::{Error, Identity};
-use dunlin_client::{Client, Millis, Status};
+use dunlin_client::{Client, Millis, Setting, Status};
 use dunlin_protocol::message::SettingChange;
 use dunlin_protocol::system::{CORS, S3_SEED};
 use dunlin_protocol::{ClusterSetting, Rights, Tokens};
@@ -56,6 +56,30 @@ fn a_second_bootstrap_is_another_cluster_and_gets_the_service() {
             Ok(())
         });
     }
+}
+
+#[test]
+fn a_keyspace_at_its_quota_gets_its_cors_rules() {
+    cluster(1).run(async |net| {
+        let (client, shelf) = (connect(&net).await?, Shelf::new());
+        let (names, full) = (["full", "slow"], client.in_keyspace("full"));
+        for (name, keys) in names.into_iter().zip([5, 300]) {
+            client.create_keyspace(name, &[]).await?;
+            fill(&client.in_keyspace(name), 0..keys, "old").await?;
+        }
+        full.put(CORS, "rules").await?;
+        let quotas = [Setting::MaxBytes(10), Setting::MaxValueLen(1)];
+        client.alter_keyspace("full", &quotas).await?;
+        shelf.save(&client).await?;
+        for name in names {
+            client.drop_keyspace(name).await?;
+        }
+        let plan = shelf.plan(&client, |it| it.bytes_per_second = 200);
+        plan.await?.run().await?;
+        let rules = client.in_keyspace("full").get(CORS).text().await?;
+        assert_eq!(rules.as_deref(), Some("rules"));
+        Ok(())
+    });
 }
 
 async fn limit_values(client: &Client, size: &str) -> Result {
