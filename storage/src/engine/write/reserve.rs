@@ -83,6 +83,16 @@ impl Engine {
         !frees_segment && (is_at_work || values.next().is_none())
     }
 
+    /// Whether a promise has to leave the reserve to maintenance, because no write can follow it.
+    /// An internal key may get the abort of a transaction.
+    pub(crate) fn is_futile_promise(&self, key: crate::KeyRef<'_>, old: &Register<Place>) -> bool {
+        self.spares_reserve(old)
+            && old.record.is_none_or(|it| !it.head.tombstone)
+            && old.pending.is_none()
+            && !super::incoming::is_clusters_own(key)
+            && !key.key.starts_with(dunlin_protocol::Key::INTERNAL)
+    }
+
     /// Whether there is space that can be lent to maintenance.
     pub(crate) fn has_reserve(&self) -> bool {
         self.lock_writer().reserve.has_space()

@@ -126,6 +126,9 @@ impl Engine {
             }
             let mut frame = record.encode(key, &change, stored_at)?;
             let mut demand = demand(key, &change, head, self.spares_reserve(old));
+            if matches!(change, Change::Promise { .. }) && self.is_futile_promise(key, old) {
+                demand.is_exempt = false;
+            }
             if let (Change::Accept { .. }, Some(head), Some(is_exempt)) = (change, head, is_exempt)
             {
                 demand.is_exempt |= is_exempt(key.key, head, old);
