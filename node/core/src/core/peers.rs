@@ -61,6 +61,8 @@ pub(crate) struct Peers {
     sizes: BTreeMap<NodeId, Vec<(KeyspaceId, Size)>>,
     /// Their sums.
     total_sizes: BTreeMap<KeyspaceId, Size>,
+    /// The epoch in which they were last compared with the placements.
+    sizes_epoch: Epoch,
     /// The last notice of each node, including this one, and when it arrived.
     notices: BTreeMap<NodeId, (Tick, Notice)>,
 }
@@ -88,6 +90,7 @@ impl Peers {
             stale: Vec::new(),
             sizes: BTreeMap::new(),
             total_sizes: BTreeMap::new(),
+            sizes_epoch: Epoch(0),
             notices: BTreeMap::new(),
         }
     }
@@ -117,6 +120,19 @@ impl Peers {
         let is_old = |it: &NodeId, _: &mut _| *it == node || topology.member(*it).is_none();
         for (keyspace, size) in self.sizes.extract_if(.., is_old).flat_map(|(_, it)| it) {
             *self.total_sizes.entry(keyspace).or_default() -= size;
+        }
+        if std::mem::replace(&mut self.sizes_epoch, topology.epoch) != topology.epoch {
+            // After a failover, others count the keys that a silent member has last reported.
+            for (member, reported) in &mut self.sizes {
+                let is_replaced = |(keyspace, _): &mut (KeyspaceId, Size)| {
+                    let partitions = topology.partitioning.all();
+                    let mut all = partitions.filter_map(|it| topology.replicas(*keyspace, it));
+                    !all.any(|it| it.voters().any(|holder| holder.node == *member))
+                };
+                for (keyspace, size) in reported.extract_if(.., is_replaced) {
+                    *self.total_sizes.entry(keyspace).or_default() -= size;
+                }
+            }
         }
         for (keyspace, size) in &sizes {
             *self.total_sizes.entry(*keyspace).or_default() += *size;

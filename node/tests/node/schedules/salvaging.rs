@@ -213,6 +213,11 @@ fn no_read_shows_an_uncovered_value_while_another_replica_has_the_newer_one() {
     net.hold(merges);
     net.pass_seconds(20);
     assert!(!net.nodes[node].is_damaged(keyspace, partition));
+    let extension = net.nodes[node].placement().extension().expect("upgraded");
+    assert!(
+        !extension.losses.is_empty(),
+        "backups must learn of the loss"
+    );
     let read = || within(keyspace, read("k", Level::One));
     assert_eq!(value(&net.operate(node, read())), Some(VALUE.as_bytes()));
     // The salvaged replica is the only one that answers.

@@ -207,6 +207,8 @@ impl Machines {
     /// Does what the jobs do once a second.
     pub(super) fn handle_round(&mut self, cx: &mut Context<'_>) {
         cx.peers.forget_resting();
+        // A node that is left alone gets no report that would outdate the others.
+        (cx.peers).set_sizes(cx.me, Vec::new(), cx.placement.topology());
         self.coordinator.age_transactions(cx.now.tick);
         cx.replica.take_inventory(cx.placement);
         self.with_jobs(cx, |jobs, cx| {

@@ -30,6 +30,10 @@ pub(super) fn note_losses(
                 let mut voters = after.voters();
                 voters.any(|it| it.node == holder.node && it.since <= holder.since)
             };
+            // Salvaged replicas stay, but have given up what they cannot read.
+            if after.has_only_followers() && !before.has_only_followers() {
+                (extension.losses).extend(after.voters().map(|it| (it.node, topology.epoch)));
+            }
             for holder in before.voters().filter(|it| !is_kept(it)) {
                 let is_moved = before.target().iter().all(is_kept)
                     && after.old.iter().all(|it| it.node != holder.node);
