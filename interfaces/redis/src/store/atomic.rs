@@ -185,6 +185,9 @@ impl<'a> Attempts<'a> {
             read => read?,
         };
         self.target.tick();
+        if (self.transaction.steps.iter()).any(|it| it.1.has_absolute_expiry()) {
+            self.target = Box::pin(self.target.confirmed()).await?;
+        }
         let (Transaction { keys, watched, .. }, target) = (self.transaction, &self.target);
         let (mut snapshots, mut seen) = (Vec::new(), Vec::new());
         for (key, (mut snapshot, revision)) in keys.iter().zip(read) {

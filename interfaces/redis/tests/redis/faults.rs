@@ -119,6 +119,10 @@ fn an_unconfirmed_clock_does_not_turn_a_write_into_a_delete() {
             let table = format!("SET {key} 1{guard} PXAT {expiry} => +OK\nGET {key} => 1");
             check(&mut connect(&client, |_| ()), &table).await;
         }
+        let client = net.client_with(|it| it.contact_points.truncate(1)).await?;
+        let sets = format!("SET c 1 PXAT {expiry} => +QUEUED\nSET d 1 PXAT {expiry} => +QUEUED");
+        let table = format!("MULTI => +OK\n{sets}\nEXEC => [+OK +OK]\nMGET c d => [1 1]");
+        check(&mut connect(&client, |_| ()), &table).await;
         Ok(())
     });
 }
@@ -137,6 +141,22 @@ fn a_write_at_all_is_not_acknowledged_by_a_quorum() {
             for reply in redis.pipeline(command).await? {
                 assert!(reply.starts_with('-'), "{command}: {reply}");
             }
+        }
+        Ok(())
+    });
+}
+
+#[test]
+fn opposite_split_moves_keep_the_member() {
+    simulate(3, async |net, client| {
+        let [mut one, mut other] = [(); 2].map(|()| connect(&client, |it| it.splits = true));
+        for turn in 0..40 {
+            one.pipeline("DEL off\nSADD on ada").await?;
+            tokio::join!(ask(&mut one, "SMOVE on off ada"), async {
+                net.sleep(Duration::from_micros(turn * 250)).await;
+                ask(&mut other, "SMOVE off on ada").await
+            });
+            assert_eq!(ask(&mut one, "SUNION on off").await, "[ada]", "{turn}");
         }
         Ok(())
     });

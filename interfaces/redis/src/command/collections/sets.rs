@@ -60,7 +60,11 @@ pub(crate) fn transfer(values: &mut Values<'_>, words: &[Bytes]) -> Result<Reply
     }
     let is_member = source.remove(&words[2]);
     if is_member && words[0] != words[1] {
-        add(values, &words[1..])?;
+        // It is written even if it has the member. A split move in the other direction then fails
+        // to remove that.
+        let mut destination = values.set(&words[1])?;
+        destination.insert(words[2].clone());
+        values.store_set(&words[1], destination)?;
         values.store_set(&words[0], source)?;
     }
     Ok(Reply::flag(is_member))
