@@ -1,6 +1,6 @@
 //! `Settled`: what became of a write.
 
-use dunlin_protocol::{Consistency, PartitionId, Status};
+use dunlin_protocol::{Consistency, Level, PartitionId, Status};
 use tokio::time::{Instant, sleep};
 
 use super::Written;
@@ -49,9 +49,13 @@ impl Client {
             )
         };
         let replicas = topology.replicas(keyspace, PartitionId(0));
-        let replicas = replicas.map_or(1, |it| it.target().len());
+        let replicas = replicas.map_or(&[][..], |it| it.target());
+        // With a home region, only its replicas make a quorum.
+        let quorum = replicas.iter().filter(|it| !it.is_follower).count() / 2 + 1;
         let needs_more = match level.or_else(default) {
-            Some(Consistency::Level(level)) => level.need(replicas) > replicas / 2 + 1,
+            Some(Consistency::Level(level @ (Level::All | Level::Count(_)))) => {
+                level.need(replicas.len()) > quorum
+            }
             other => other == Some(Consistency::EachQuorum),
         };
         match self.settle(doubt.clone()).await {

@@ -56,12 +56,11 @@ impl History {
 
     /// Returns whether the session takes a read at this level like a write of its own.
     pub(crate) fn confirms_at(&self, level: Consistency) -> bool {
-        use Level::{All, Quorum, Serial};
-        self.is_explicit
-            && matches!(
-                level,
-                Consistency::EachQuorum | Consistency::Level(Quorum | Serial | All)
-            )
+        let is_strong = match level {
+            Consistency::Level(level) => level != Level::One,
+            other => other == Consistency::EachQuorum,
+        };
+        self.is_explicit && is_strong
     }
 
     /// Notes an acknowledged version. That of a retry or of an outcome query may be older than one

@@ -296,7 +296,7 @@ impl Transact {
             for (item, it) in items
                 .iter()
                 .zip(&outcomes)
-                .filter(|_| !outcomes.iter().any(ItemOutcome::fails))
+                .filter(|(_, it)| it.fails() || !outcomes.iter().any(ItemOutcome::fails))
             {
                 let outcome = Outcome {
                     version: it.version,

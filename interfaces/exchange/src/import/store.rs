@@ -232,8 +232,11 @@ impl Store {
         let id = self.keyspace().await?;
         let takes_conditions =
             !self.client.topology().is_serial_off(id) && !self.client.is_merging(id);
-        if takes_conditions && !row.conditions.contains(&Condition::Absent) {
-            write = write.condition(Condition::Absent);
+        if takes_conditions {
+            write = write.consistency(Level::Serial);
+            if !row.conditions.contains(&Condition::Absent) {
+                write = write.condition(Condition::Absent);
+            }
         }
         match write.await {
             Err(it) if it.status() == Status::PreconditionFailed && row.conditions.is_empty() => {

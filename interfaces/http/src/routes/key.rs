@@ -351,7 +351,7 @@ async fn outcome(
     op_id: OpId,
     deadline: Deadline,
 ) -> Result<Response, Problem> {
-    if let Some(now) = client.cluster_time() {
+    if let Some(now) = client.confirmed_time() {
         operation_id::check(op_id, now)?;
     }
     let query = client.outcome(&target.key, op_id);

@@ -144,7 +144,7 @@ pub(super) async fn batch(
     if batch.has_writes() {
         rights.check(&target.keyspace, Right::Write)?;
         pass.require(Right::Write);
-        if let Some((op_id, now)) = op_id.zip(client.cluster_time()) {
+        if let Some((op_id, now)) = op_id.zip(client.confirmed_time()) {
             operation_id::check(op_id, now)?;
         }
     }
@@ -233,7 +233,7 @@ pub(super) async fn write(
     let reserved = budget.until(deadline).reserve_more(item.memory()).await?;
     let mut write = item.write(op, &client)?.consistency(level);
     if let Some(id) = id {
-        if let Some(now) = client.cluster_time() {
+        if let Some(now) = client.confirmed_time() {
             operation_id::check(id.op_id(), now)?;
         }
         write = id.attach(write);

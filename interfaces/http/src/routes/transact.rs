@@ -117,7 +117,7 @@ pub(super) async fn transact(
     }
     // Otherwise a reader could use up the id of a writer.
     let id = id.filter(|_| writes);
-    if let Some((id, now)) = id.zip(client.cluster_time()) {
+    if let Some((id, now)) = id.zip(client.confirmed_time()) {
         operation_id::check(id.op_id(), now)?;
     }
     let is_held = writes && client.keyspace_id().is_some_and(|it| client.is_held(it));
@@ -201,7 +201,7 @@ pub(super) async fn transaction_outcome(
     let client = app.keyspace_for_keys(&target.keyspace, &rights, Right::Write);
     let client = session::enter(&head.extensions, deadline.bound(client).await??);
     Pass::bind(&head.extensions, &client, Right::Write);
-    if let Some(now) = client.cluster_time() {
+    if let Some(now) = client.confirmed_time() {
         operation_id::check(id, now)?;
     }
     let reserved = budget.until(deadline).reserve(MAX_BYTES).await?;

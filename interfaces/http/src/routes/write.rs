@@ -132,7 +132,7 @@ impl Plan {
         receipt: &mut Option<RegionalReceipt>,
     ) -> Result<Done, Problem> {
         if let Some(op_id) = self.id.map(Id::op_id)
-            && let Some(now) = client.cluster_time()
+            && let Some(now) = client.confirmed_time()
         {
             operation_id::check(op_id, now)?;
         }

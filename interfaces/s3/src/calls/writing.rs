@@ -75,6 +75,11 @@ async fn delete_all(bucket: &Bucket, document: &Element, budget: &Budget) -> Xml
             match result {
                 Ok(()) if is_quiet => continue,
                 Ok(()) => xml.begin("Deleted"),
+                // The bucket existed a moment ago, or a stalled node has found an earlier one.
+                Err(error) if error.code == Code::NoSuchBucket => {
+                    let why = "the bucket was deleted or replaced meanwhile: try again";
+                    xml.begin("Error").error(&Code::SlowDown.because(why))
+                }
                 Err(error) => xml.begin("Error").error(&error),
             };
             xml.optional("Key", object.get("Key"))

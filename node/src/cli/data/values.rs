@@ -28,6 +28,8 @@ const MOST_JSON_BYTES: u64 = 16 << 20;
 pub(crate) struct Input {
     reader: Pin<Box<dyn AsyncRead + Send>>,
     meter: Meter,
+    /// Set at the end of a pipe.
+    ending: Option<Pin<Box<tokio::time::Sleep>>>,
     /// The length that it had when it was opened, if that is known.
     len: Option<u64>,
 }
@@ -64,7 +66,12 @@ impl Input {
             Source::Stdin | Source::Pipe => (Box::pin(tokio::io::stdin()), None),
         };
         let meter = Meter::new(common.json, len);
-        Ok(Self { reader, meter, len })
+        Ok(Self {
+            reader,
+            meter,
+            len,
+            ending: None,
+        })
     }
 
     /// Reads a file that is open.
@@ -77,6 +84,7 @@ impl Input {
                 .map(|found| found.len()),
             reader: Box::pin(File::from_std(file)),
             meter: meter.clone(),
+            ending: None,
         }
     }
 
@@ -115,12 +123,23 @@ impl AsyncRead for Input {
         context: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        let before = buffer.filled().len();
-        ready!(self.reader.as_mut().poll_read(context, buffer))?;
-        match buffer.filled().len() - before {
-            0 => self.meter.end(),
-            read => self.meter.advance(read as u64),
+        if self.ending.is_none() {
+            let before = buffer.filled().len();
+            ready!(self.reader.as_mut().poll_read(context, buffer))?;
+            let read = buffer.filled().len() - before;
+            if read > 0 {
+                self.meter.advance(read as u64);
+                return Poll::Ready(Ok(()));
+            }
+            // Ctrl-C also ends the writer of a pipe. The runtime must see the signal before a
+            // truncated value is stored.
+            let pause = || Box::pin(tokio::time::sleep(std::time::Duration::from_millis(1)));
+            self.ending = self.len.is_none().then(pause);
         }
+        if let Some(ending) = &mut self.ending {
+            ready!(ending.as_mut().poll(context));
+        }
+        self.meter.end();
         Poll::Ready(Ok(()))
     }
 }
@@ -144,15 +163,15 @@ pub(crate) async fn send(
     };
     let ended = tokio::select! {
         biased;
-        (stored, receipt) = sending => {
-            receipt::show(stored.map_err(|error| error.reason), receipt, output)
-        }
         () = common.interrupted() => Err(if meter.has_ended() {
-            let message = "interrupted. The write may have been applied: read the key to find out";
+            let message = "interrupted. The write may have been applied, or still may be";
             Failure::new(Status::OutcomeUnknown, message)
         } else {
             Failure::local("interrupted. The key is unchanged")
         }),
+        (stored, receipt) = sending => {
+            receipt::show(stored.map_err(|error| error.reason), receipt, output)
+        }
     };
     meter.finish(ended.as_ref().ok().map(|uploaded| &uploaded.hash));
     ended.map_err(|failure| {

@@ -112,7 +112,11 @@ pub(crate) async fn run(common: &Common, watch: Watch) -> Result<(), Failure> {
     with_client(common, async |client| {
         tokio::select! {
             biased;
-            () = interruption(common) => Ok(()),
+            () = interruption(common) => match watch.count {
+                // A script must not continue as if the events had come.
+                Some(_) if !common.at_prompt => Err(Failure::local("interrupted")),
+                _ => Ok(()),
+            },
             () = closed_pipe() => Ok(()),
             ended = Box::pin(follow(client, &watch, common.json)) => ended,
         }

@@ -118,7 +118,7 @@ fn neither_a_closed_pipe_nor_ctrl_c_misreports_writes() {
     let mut put = start(&["put", "late", "-", "--level", "all"]);
     let mut stdin = put.stdin.take().expect("piped");
     stdin.write_all(&bytes(200 << 10, 3)).expect("it reads");
-    dev.pause(3);
+    dev.pause(2);
     drop(stdin);
     while home.dunlin("get late --level quorum").out.is_empty()
         && put.try_wait().is_ok_and(|it| it.is_none())
@@ -126,6 +126,6 @@ fn neither_a_closed_pipe_nor_ctrl_c_misreports_writes() {
     _ = kill_process(pid(put.id()), Signal::INT);
     let ended = Ran::from(put.wait_with_output().expect("it ends"));
     assert!(!ended.err.contains("unchanged"), "{}", ended.err);
-    dev.resume(3);
+    dev.resume(2);
     dev.stop();
 }
