@@ -76,6 +76,15 @@ impl Entry {
     }
 }
 
+/// Returns the epoch of the last recorded loss. A version 2 cluster records none, and the restore's
+/// own changes would look like losses there.
+pub(super) fn last_loss(client: &Client) -> Epoch {
+    if client.cluster_version() < dunlin_protocol::Version::WITNESSES {
+        return Epoch::default();
+    }
+    client.last_loss()
+}
+
 pub(super) async fn read(client: &Client) -> Result<Journal, Error> {
     let system = client.in_keyspace("system");
     let found = retry(|| system.get(RESTORES)).await?;

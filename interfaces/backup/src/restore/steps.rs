@@ -98,7 +98,7 @@ impl Restore {
         retry(|| client.refresh_topology()).await?;
         journal::remove(client, self.attempt.id).await?;
         // Applications may use these by now, so they are not loaded again.
-        let last_loss = client.last_loss();
+        let last_loss = journal::last_loss(client);
         done.retain(|(_, known)| *known != last_loss);
         if !done.is_empty() {
             let names = abridge(done.iter().map(|(it, _)| format!("`{}`", it.name)));

@@ -147,7 +147,7 @@ impl Restore {
         let (entry, period) = (&mut part.entry, self.options.checkpoint_period);
         let mut has_keys = entry.next > 0;
         loop {
-            let last_loss = client.last_loss();
+            let last_loss = journal::last_loss(client);
             if std::mem::replace(&mut entry.last_loss, last_loss) != last_loss && has_keys {
                 entry.next = 0;
                 self.progress.note(format!(
@@ -158,7 +158,7 @@ impl Restore {
             Box::pin(load.clone().run(planned, entry, period)).await?;
             Box::pin(self.restore_cors(planned, client)).await?;
             retry(|| client.refresh_topology()).await?;
-            if client.last_loss() == last_loss {
+            if journal::last_loss(client) == last_loss {
                 break;
             }
             has_keys = true;

@@ -104,6 +104,8 @@ struct Pending {
     row: Row,
     /// The earlier rows of its key that it supersedes, in order. They are needed if it is left out.
     superseded: Vec<Pending>,
+    /// Why its write in a batch may have been applied.
+    doubt: Option<Box<Error>>,
     _permit: OwnedSemaphorePermit,
 }
 
@@ -228,6 +230,7 @@ impl<F: FnMut(Event)> Import<F> {
             line,
             row,
             superseded: Vec::new(),
+            doubt: None,
             _permit: permit,
         };
         if !pending.row.is_whole() {
@@ -272,10 +275,12 @@ impl<F: FnMut(Event)> Import<F> {
         }
     }
 
-    fn send_single(&mut self, pending: Pending) {
+    fn send_single(&mut self, mut pending: Pending) {
         let store = self.store.clone();
         self.writes.spawn(boxed(async move {
             let stored = store.whole(&pending.row).await;
+            let doubt = pending.doubt.take();
+            let stored = stored.map_err(|last| doubt.map_or(last, |it| *it));
             vec![(pending, Some(stored))]
         }));
     }
@@ -287,9 +292,13 @@ impl<F: FnMut(Event)> Import<F> {
         let (store, rows) = (self.store.clone(), Vec::from_iter(self.gathered.drain(..)));
         self.writes.spawn(boxed(async move {
             let plain = rows.iter().map(|it| &it.row).collect();
-            let stored = store.batch(plain).await;
-            let results = stored.into_iter().map(|it| it.then_some(Ok(Stored::Yes)));
-            rows.into_iter().zip(results).collect()
+            let results = store.batch(plain).await;
+            let ended = rows.into_iter().zip(results).map(|(mut pending, result)| {
+                let stored = result.is_ok().then_some(Ok(Stored::Yes));
+                pending.doubt = result.err().filter(Error::is_indefinite).map(Box::new);
+                (pending, stored)
+            });
+            ended.collect()
         }));
     }
 

@@ -68,9 +68,12 @@ impl Store {
             && !Client::may_be_lock(row.key.as_bytes())
     }
 
-    /// Sends plain rows in batches. Returns whether each is stored. The other rows need
-    /// [`whole`](Self::whole), which retries and explains.
-    pub(super) async fn batch(&self, rows: Vec<&Row>) -> Vec<bool> {
+    /// Sends plain rows in batches. A row that fails needs [`whole`](Self::whole), which retries
+    /// and explains.
+    pub(super) async fn batch(
+        &self,
+        rows: Vec<&Row>,
+    ) -> Vec<Result<dunlin_client::Written, Error>> {
         let put = |row: &Row| {
             self.complete(
                 self.writer(row).put(row.key.to_bytes(), row.value.clone()),
@@ -79,10 +82,9 @@ impl Store {
         };
         let writes = Vec::from_iter(rows.into_iter().map(put));
         let results = self.client.write_many(writes).await;
-        let stored = Vec::from_iter(results.iter().map(Result::is_ok));
-        let count = stored.iter().filter(|it| **it).count();
+        let count = results.iter().flatten().count();
         self.successes.fetch_add(count as u64, Ordering::Relaxed);
-        stored
+        results
     }
 
     /// Stores a row that has all of its value.
