@@ -189,7 +189,7 @@ impl WriteId {
         };
         // Any other change of the default applies at once.
         let has_crossed = is_weak(level, factor) != is_weak(now.0, now.1);
-        // After a name swap, the present default is that of another keyspace.
+        // After a name swap, the present default belongs to another keyspace.
         let client = &draft.client;
         let is_renamed = !self.follows_renames(&client.core.names(), client.keyspace());
         let level = if has_crossed || is_renamed {

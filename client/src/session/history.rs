@@ -63,8 +63,8 @@ impl History {
         self.is_explicit && is_strong
     }
 
-    /// Notes an acknowledged version. That of a retry or of an outcome query may be older than one
-    /// that the session has forgotten, and must not stand in for it.
+    /// Notes an acknowledged version. A retry or an outcome query may return one that is older than
+    /// a forgotten version, and must not replace it.
     pub(crate) fn note_write(&mut self, key: (KeyspaceId, &Key), version: Stamp, by: Millis) {
         if version < self.highest_forgotten && !self.keys.contains_key(&hash(key.0, key.1)) {
             self.forgotten = self.forgotten.max(by);

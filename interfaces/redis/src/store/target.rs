@@ -20,7 +20,8 @@ pub(crate) struct Target {
     pub(super) write_level: Option<Consistency>,
     /// Whether writes of different keys may run at once.
     pub(super) overlaps: bool,
-    /// Whether a condition sees every write that was acknowledged at the write level.
+    /// Whether a condition sees every write that was acknowledged at the write level, and a
+    /// serial write meets that level.
     pub(super) has_conditions: bool,
     pub(super) is_pinned: bool,
     has_request_quota: bool,
