@@ -220,3 +220,25 @@ fn a_late_copy_undoes_nothing_after_any_change_of_the_default_level() {
         Ok(())
     });
 }
+
+#[test]
+fn bulk_work_does_not_repeat_a_write_in_doubt_over_a_later_one() {
+    Cluster::new(3).steady().seeds(0..1).run(async |net| {
+        let (bulk, other) = (net.client().await?, net.client().await?);
+        net.pause(3);
+        let put = bulk.put("job", "todo").consistency(Level::All);
+        let put = put.timeout(Duration::from_secs(2));
+        let meanwhile = async {
+            net.sleep(Duration::from_millis(1_500)).await;
+            let done = other.put("job", "done").await;
+            net.sleep(Duration::from_secs(1)).await;
+            net.resume(3);
+            done
+        };
+        let (_, done) = tokio::join!(dunlin_client::Retries::default().write(put), meanwhile);
+        done?;
+        net.sleep(Duration::from_secs(5)).await;
+        assert_eq!(other.get("job").text().await?.as_deref(), Some("done"));
+        Ok(())
+    });
+}

@@ -278,9 +278,10 @@ impl<F: FnMut(Event)> Import<F> {
     fn send_single(&mut self, mut pending: Pending) {
         let store = self.store.clone();
         self.writes.spawn(boxed(async move {
-            let stored = store.whole(&pending.row).await;
-            let doubt = pending.doubt.take();
-            let stored = stored.map_err(|last| doubt.map_or(last, |it| *it));
+            let stored = match pending.doubt.take() {
+                Some(doubt) => Box::pin(store.resolve(&pending.row, *doubt)).await,
+                None => store.whole(&pending.row).await,
+            };
             vec![(pending, Some(stored))]
         }));
     }

@@ -8,7 +8,7 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use bytes::Bytes;
-use dunlin_client::{Client, Consistency, Error, Level, Retries, Write};
+use dunlin_client::{Client, Consistency, Error, Level, Retries, Write, Written};
 use dunlin_protocol::message::Batch;
 use dunlin_protocol::{Condition, KeyspaceId, Status, WHOLE_LEN};
 use tokio::io::{AsyncRead, ReadBuf};
@@ -70,21 +70,25 @@ impl Store {
 
     /// Sends plain rows in batches. A row that fails needs [`whole`](Self::whole), which retries
     /// and explains.
-    pub(super) async fn batch(
-        &self,
-        rows: Vec<&Row>,
-    ) -> Vec<Result<dunlin_client::Written, Error>> {
-        let put = |row: &Row| {
-            self.complete(
-                self.writer(row).put(row.key.to_bytes(), row.value.clone()),
-                row,
-            )
-        };
-        let writes = Vec::from_iter(rows.into_iter().map(put));
+    pub(super) async fn batch(&self, rows: Vec<&Row>) -> Vec<Result<Written, Error>> {
+        let writes = Vec::from_iter(rows.into_iter().map(|row| self.plain_put(row)));
         let results = self.client.write_many(writes).await;
         let count = results.iter().flatten().count();
         self.successes.fetch_add(count as u64, Ordering::Relaxed);
         results
+    }
+
+    fn plain_put(&self, row: &Row) -> Write {
+        let put = self.writer(row).put(row.key.to_bytes(), row.value.clone());
+        self.complete(put, row)
+    }
+
+    /// Stores a row that its batch has left in doubt.
+    pub(super) async fn resolve(&self, row: &Row, doubt: Error) -> Result<Stored, Error> {
+        match Retries::resolve(&self.plain_put(row), Err(doubt)).await {
+            Err(error) if !error.is_indefinite() => self.whole(row).await,
+            ended => ended.map(|_| Stored::Yes),
+        }
     }
 
     /// Stores a row that has all of its value.
@@ -99,7 +103,7 @@ impl Store {
                 Box::pin(self.upload(row, &row.value[..])).await
             }
         };
-        self.retry(row, Error::is_transient, put).await
+        self.retry(row, put).await
     }
 
     /// Stores a row, the rest of whose value comes from `later`.
@@ -116,9 +120,7 @@ impl Store {
         }
         let present = row.value.clone();
         let write = self.upload(row, Parts { present, later }).await?;
-        // Two versions that share their chunks would lose them together.
-        self.retry(row, Error::is_retryable, || async { Ok(write.clone()) })
-            .await
+        self.retry(row, || async { Ok(write.clone()) }).await
     }
 
     /// Stores the chunks of a value, and returns the write that makes it visible.
@@ -155,11 +157,10 @@ impl Store {
         Ok(())
     }
 
-    /// Sends the writes of `put` until one succeeds, or `may_retry` rejects its error.
+    /// Sends the writes of `put` until one succeeds, or stays in doubt.
     async fn retry<F: Future<Output = Result<Write, Error>>>(
         &self,
         row: &Row,
-        may_retry: fn(&Error) -> bool,
         put: impl Fn() -> F,
     ) -> Result<Stored, Error> {
         let mut retries = Retries::default();
@@ -177,7 +178,7 @@ impl Store {
                 } else if self.keeps_present {
                     Box::pin(self.write_if_absent(row, write)).await
                 } else {
-                    write.await.map(|_| Stored::Yes)
+                    send(write).await.map(|_| Stored::Yes)
                 }
             };
             let error = match attempt.await {
@@ -187,7 +188,7 @@ impl Store {
                 }
                 Err(error) => error,
             };
-            if !may_retry(&error) {
+            if error.is_indefinite() || !error.is_transient() {
                 return Err(error);
             }
             // Under a quota, a row waits for its turn as long as other rows get theirs.
@@ -240,7 +241,7 @@ impl Store {
                 write = write.condition(Condition::Absent);
             }
         }
-        match write.await {
+        match send(write).await {
             Err(it) if it.status() == Status::PreconditionFailed && row.conditions.is_empty() => {
                 Ok(Stored::Present)
             }
@@ -264,6 +265,10 @@ impl Store {
             Expiry::At(time) => write.expires_at(time),
         }
     }
+}
+
+async fn send(write: Write) -> Result<Written, Error> {
+    Box::pin(Retries::resolve(&write, write.clone().await)).await
 }
 
 impl AsyncRead for Parts {

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 use dunlin_client::boxed;
-use dunlin_client::{Counts, Error, retry};
+use dunlin_client::{Counts, Error, Retries, retry};
 use dunlin_protocol::{Key, Status, WHOLE_LEN};
 use tokio::task::JoinSet;
 
@@ -146,15 +146,9 @@ async fn copy(remote: Remote, file: PathBuf, key: Key) -> Done {
     if let Some(done) = check_lock(&remote, &file, &key).await {
         return done;
     }
-    let put = || {
-        remote
-            .client
-            .put(key.to_bytes(), bytes.clone())
-            .consistency(remote.level)
-            .attribute(HASH, hash.clone())
-            .into_future()
-    };
-    match retry(put).await {
+    let put = remote.client.put(key.to_bytes(), bytes.clone());
+    let put = put.consistency(remote.level).attribute(HASH, hash);
+    match Retries::default().write(put).await {
         Ok(_) => Done::Copied(bytes.len() as u64),
         Err(error) => failed(&file, error.status(), &error),
     }
@@ -187,13 +181,18 @@ async fn copy_large(remote: Remote, file: PathBuf, len: u64, key: Key, meter: Me
                 message: error.to_string(),
                 counts: Counts::default(),
             };
-            Ok(put.map_err(unreadable)?.await?)
+            Ok(put.map_err(unreadable)?.upload().await?)
         }
     };
-    let stored = retry(put).await;
-    meter.finish(stored.as_ref().ok().map(|uploaded| &uploaded.hash));
+    let stored: Result<_, Error> = async {
+        let write = retry(put).await?;
+        let digest = write.value_digest().expect("it is a put");
+        Retries::default().write(write).await.map(|_| digest)
+    }
+    .await;
+    meter.finish(stored.as_ref().ok().map(|(_, hash)| hash));
     match stored {
-        Ok(uploaded) => Done::Copied(uploaded.len),
+        Ok((len, _)) => Done::Copied(len),
         Err(error) => failed(&file, error.status(), &error),
     }
 }
