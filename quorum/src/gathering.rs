@@ -9,7 +9,7 @@ use dunlin_protocol::register::View;
 use dunlin_protocol::{Failure, Key, Millis, PartitionId, PartitionSet, Status, Tick};
 
 use crate::candidates::Candidates;
-use crate::scan::{ScanItem, judge};
+use crate::scan::{Listing, ScanItem, judge};
 use crate::target::Target;
 
 /// Partitions that have the same replicas.
@@ -37,8 +37,8 @@ pub enum Goal {
         after: Option<Key>,
         /// Maximum number of items, at least 1.
         limit: u32,
-        /// Whether the items carry their values.
-        want_value: bool,
+        /// What the page lists.
+        listing: Listing,
         /// The time at which plain records are judged to have expired or not.
         wall: Millis,
     },
@@ -275,7 +275,13 @@ impl Gathering {
 
     /// Asks the replicas that `choose` names in each group. Returns whether there were any.
     fn ask(&mut self, choose: impl Fn(&mut Group) -> Vec<usize>) -> bool {
-        let want_value = matches!(self.goal, Goal::Keys { want_value, .. } if want_value);
+        let want_value = matches!(
+            self.goal,
+            Goal::Keys {
+                listing: Listing::Values,
+                ..
+            }
+        );
         let mut requests: Vec<(usize, PartitionSet, PartitionSet)> = Vec::new();
         let mut of_source = BTreeMap::new();
         for group in &mut self.groups {
@@ -366,7 +372,7 @@ impl Gathering {
             Goal::Keys {
                 direction,
                 limit,
-                want_value,
+                listing,
                 wall,
                 ..
             } => {
@@ -377,7 +383,7 @@ impl Gathering {
                     pages.retain(|(_, entry)| compare(direction, place_of(entry), end).is_le());
                 }
                 pages.sort_by(|(_, a), (_, b)| compare(direction, place_of(a), place_of(b)));
-                let (items, is_cut) = self.judge_keys(pages, limit as usize, wall, want_value);
+                let (items, is_cut) = self.judge_keys(pages, limit as usize, wall, listing);
                 let upto = items
                     .last()
                     .filter(|_| is_cut)
@@ -398,7 +404,7 @@ impl Gathering {
         entries: Vec<(usize, PageEntry)>,
         limit: usize,
         wall: Millis,
-        want_value: bool,
+        listing: Listing,
     ) -> (Vec<ScanItem>, bool) {
         let mut group_of: Vec<Option<&Group>> = Vec::new();
         for group in self.groups.iter().filter(|_| !entries.is_empty()) {
@@ -430,7 +436,7 @@ impl Gathering {
             };
             let views: Vec<_> = group.counted().map(view_of).collect();
             let target = group.candidates.target();
-            items.extend(judge(target, wall, want_value, (partition, key), &views));
+            items.extend(judge(target, wall, listing, (partition, key), &views));
         }
         (items, false)
     }

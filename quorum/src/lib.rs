@@ -30,7 +30,7 @@ pub use effect::Effect;
 pub use gathering::{GatherEffect, GatherEnding, Gathering, Goal, PartitionGroup};
 pub use latency::Latency;
 pub use read::{Read, ReadEffect, ReadEnding};
-pub use scan::{PageRequest, Scan, ScanEffect, ScanEnding, ScanItem, ScanPlan};
+pub use scan::{Listing, PageRequest, Scan, ScanEffect, ScanEnding, ScanItem, ScanPlan};
 pub use tally::{KeyTally, Verdict};
 pub use target::{Scope, Target};
 pub use write::{Write, WriteEffect, WriteEnding};

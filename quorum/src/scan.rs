@@ -4,8 +4,8 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use dunlin_protocol::message::{PageEntry, ReplicaPage};
-use dunlin_protocol::register::{ReadJudgement, RecordView, View, Want, judge_read};
-use dunlin_protocol::{Ballot, Failure, Key, Millis, PartitionId, Status, Tick};
+use dunlin_protocol::register::{ReadJudgement, RecordView, View, Want, combine, judge_read};
+use dunlin_protocol::{Ballot, Failure, Key, Millis, PartitionId, RecordHead, Status, Tick, Times};
 
 use crate::candidates::Candidates;
 use crate::effect::Effect;
@@ -15,6 +15,18 @@ use crate::target::Target;
 /// A place in the order of a scan.
 type Place = (PartitionId, Key);
 
+/// What a page lists.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub enum Listing {
+    /// Live keys.
+    Keys,
+    /// Live keys with their values.
+    Values,
+    /// Live keys, and deleted ones whose tombstones are on too few replicas for the level.
+    KeysToDelete,
+}
+
 /// What a [`Scan`] scans, and how. The driver adds the range: partitions, prefix and bounds.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ScanPlan {
@@ -22,8 +34,8 @@ pub struct ScanPlan {
     pub target: Target,
     /// The replicas, the nearest first.
     pub order: Vec<usize>,
-    /// Whether the items carry their values.
-    pub want_value: bool,
+    /// What the page lists.
+    pub listing: Listing,
     /// The time at which plain records are judged to have expired or not.
     pub wall: Millis,
     /// The key after which the page begins, or `None` to begin with the range.
@@ -48,7 +60,7 @@ pub struct PageRequest {
 /// One key of a page.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum ScanItem {
-    /// The key has a live value.
+    /// The key has a live value, or has to be deleted again.
     Settled {
         /// Its partition.
         partition: PartitionId,
@@ -204,7 +216,8 @@ impl Scan {
             && !self
                 .value_from
                 .is_some_and(|r| self.candidates.answered().contains(r));
-        let want = if self.plan.want_value && (self.value_from.is_none() || is_replacement) {
+        let want_value = self.plan.listing == Listing::Values;
+        let want = if want_value && (self.value_from.is_none() || is_replacement) {
             Want::VALUE
         } else {
             Want::HEAD
@@ -294,13 +307,7 @@ impl Scan {
                 break;
             }
             let plan = &self.plan;
-            items.extend(judge(
-                &plan.target,
-                plan.wall,
-                plan.want_value,
-                place,
-                &shown,
-            ));
+            items.extend(judge(&plan.target, plan.wall, plan.listing, place, &shown));
         }
         debug_assert!(items.len() <= self.plan.limit as usize);
         self.finish(ScanEnding::Page {
@@ -320,10 +327,26 @@ impl Scan {
 pub(crate) fn judge(
     target: &Target,
     wall: Millis,
-    want_value: bool,
+    listing: Listing,
     (partition, key): Place,
     views: &[(usize, View)],
 ) -> Option<ScanItem> {
+    if listing == Listing::KeysToDelete
+        && let Some(head) = unfinished_delete(target, wall, views)
+    {
+        let version = head.stamp;
+        let record = RecordView {
+            head: RecordHead { version, ..head },
+            lineage: None,
+            content: None,
+        };
+        return Some(ScanItem::Settled {
+            partition,
+            key,
+            record,
+            ballot: Ballot::ZERO,
+        });
+    }
     let quorums = &target.quorums;
     let by_quorum = target.is_quorum();
     let current = match by_quorum {
@@ -345,7 +368,7 @@ pub(crate) fn judge(
         return undecided.then_some(ScanItem::Unsettled { partition, key });
     }
     let content = content_in(views, &found.head);
-    if want_value && content.is_none() {
+    if listing == Listing::Values && content.is_none() {
         return Some(ScanItem::Unsettled { partition, key });
     }
     let record = RecordView {
@@ -359,6 +382,20 @@ pub(crate) fn judge(
         record,
         ballot: current.ballot,
     })
+}
+
+/// Returns the newest record if it is a tombstone that too few replicas hold for the level. The
+/// loss of those replicas could bring the value back.
+fn unfinished_delete(target: &Target, wall: Millis, views: &[(usize, View)]) -> Option<RecordHead> {
+    let newest = combine(views, &target.quorums).current.find(views).head;
+    // No earlier put is in flight then, and a replica without the tombstone may have collected it.
+    let is_old = newest.stamp.wall() + Times::default().op_lifetime < wall;
+    let is_done = |(_, view): &&(usize, View)| {
+        let own = view.record.head;
+        !own.is_live(wall) && (own.stamp >= newest.stamp || own.expires_at.is_some() || is_old)
+    };
+    let done = views.iter().filter(is_done).map(|(replica, _)| *replica);
+    (newest.tombstone && !newest.is_stub() && !target.is_met(done.collect())).then_some(newest)
 }
 
 impl ScanItem {

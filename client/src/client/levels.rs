@@ -34,6 +34,29 @@ impl Client {
         (is_weak && !topology.is_serial_off(keyspace)).then_some(write)
     }
 
+    /// Whether a write at this level, or else at the default one, needs more than a quorum.
+    pub(crate) fn exceeds_quorum(&self, keyspace: KeyspaceId, level: Option<Consistency>) -> bool {
+        let names = self.core.names();
+        let topology = &names.topology;
+        let default = || {
+            Some(
+                names
+                    .levels(keyspace)
+                    .write_in(topology.keyspace(keyspace)?),
+            )
+        };
+        let replicas = topology.replicas(keyspace, PartitionId(0));
+        let replicas = replicas.map_or(&[][..], |it| it.target());
+        // With a home region, only its replicas make a quorum.
+        let quorum = replicas.iter().filter(|it| !it.is_follower).count() / 2 + 1;
+        match level.or_else(default) {
+            Some(Consistency::Level(level @ (Level::All | Level::Count(_)))) => {
+                level.need(replicas.len()) > quorum
+            }
+            other => other == Some(Consistency::EachQuorum),
+        }
+    }
+
     /// Returns the level that sees all writes at any quorum, and the weakest acceptable one.
     pub(crate) fn levels_before_write(
         &self,

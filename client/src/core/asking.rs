@@ -65,7 +65,9 @@ impl Core {
             return first.await;
         }
         let least = match request {
-            ClientRequest::ScanSorted(..) | ClientRequest::ScanAttributes(..) => LEAST_SORTED_HEDGE,
+            ClientRequest::ScanSorted(..)
+            | ClientRequest::ScanAttributes(..)
+            | ClientRequest::ScanToDelete(_, _, Some(_)) => LEAST_SORTED_HEDGE,
             _ => LEAST_HEDGE,
         };
         let after = least.max(self.avoidance.page_late_after(order[0]));
@@ -128,6 +130,7 @@ impl Core {
                 | ClientRequest::ScanAt(..)
                 | ClientRequest::ScanSorted(..)
                 | ClientRequest::ScanAttributes(..)
+                | ClientRequest::ScanToDelete(..)
                 | ClientRequest::Count(..) => Purpose::Scan,
                 _ => Purpose::Administration,
             };

@@ -1,6 +1,6 @@
 //! `Settled`: what became of a write.
 
-use dunlin_protocol::{Consistency, Level, PartitionId, Status};
+use dunlin_protocol::{Consistency, Status};
 use tokio::time::{Instant, sleep};
 
 use super::Written;
@@ -39,25 +39,7 @@ impl Client {
     /// outcome query asks only a quorum, so a write that needs more stays in doubt.
     #[doc(hidden)]
     pub async fn settle_at(&self, doubt: InDoubt, level: Option<Consistency>) -> Settled {
-        let names = self.core.names();
-        let (keyspace, topology) = (doubt.keyspace, &names.topology);
-        let default = || {
-            Some(
-                names
-                    .levels(keyspace)
-                    .write_in(topology.keyspace(keyspace)?),
-            )
-        };
-        let replicas = topology.replicas(keyspace, PartitionId(0));
-        let replicas = replicas.map_or(&[][..], |it| it.target());
-        // With a home region, only its replicas make a quorum.
-        let quorum = replicas.iter().filter(|it| !it.is_follower).count() / 2 + 1;
-        let needs_more = match level.or_else(default) {
-            Some(Consistency::Level(level @ (Level::All | Level::Count(_)))) => {
-                level.need(replicas.len()) > quorum
-            }
-            other => other == Some(Consistency::EachQuorum),
-        };
+        let needs_more = self.exceeds_quorum(doubt.keyspace, level);
         match self.settle(doubt.clone()).await {
             Settled::Applied(_) if needs_more => Settled::Unknowable(InDoubt {
                 status: Status::OutcomeUnknown,

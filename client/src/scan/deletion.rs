@@ -13,7 +13,7 @@ use crate::attempts::retries::Retries;
 use crate::client::Client;
 use crate::error::Error;
 use crate::request::{Batched, Started, Write, Written};
-use crate::scan::{Pages, Scan};
+use crate::scan::{Pages, Purpose, Scan};
 use crate::value::IntoBytes;
 use crate::value::found::Entry;
 use crate::{Boxed, boxed};
@@ -196,7 +196,8 @@ impl DeletePrefix {
 
     fn scan(&self) -> Result<Scan, Error> {
         let scan = self.deletion.client.scan().prefix(self.prefix.clone()?);
-        let scan = scan.consistency(self.deletion.consistency).before_writes();
+        let mut scan = scan.consistency(self.deletion.consistency);
+        scan.pages.purpose = Purpose::Delete;
         Ok(scan.keys_only().page_size(PAGE))
     }
 }
@@ -391,30 +392,26 @@ async fn delete(
 ) -> Result<Written, Error> {
     let left = || deadline.map(|it| it.saturating_duration_since(Instant::now()));
     let mut retries = Retries::default();
-    let (mut doubt, mut batched) = (None, Some(batched.settle().await));
+    let mut batched = Some(batched.settle().await);
     loop {
         let in_time = |write: Write| left().into_iter().fold(write, Write::timeout);
-        let ended = match batched.take() {
+        let mut ended = match batched.take() {
             Some(Batched::Done(ended)) => ended,
             Some(Batched::Single(write)) => in_time(*write).await,
             None => in_time(write.clone()).await,
         };
-        let Err(error) = ended else {
-            return ended;
-        };
-        if error.is_indefinite() {
-            doubt = Some(error.clone());
+        if deadline.is_none() {
+            ended = Retries::resolve(&write, ended).await;
         }
-        let waited = match (error.status(), left()) {
-            (Status::DiskFull, None) => retries.spend(error).await,
-            (_, None) => retries.wait(error).await,
-            (Status::DiskFull, Some(left)) if left > 4 * WHILE_FULL => {
-                sleep(WHILE_FULL).await;
-                Ok(())
-            }
-            (_, Some(_)) => Err(error),
+        let error = match ended {
+            Err(error) if !error.is_indefinite() => error,
+            ended => return ended,
         };
-        // A refusal says nothing about earlier attempts.
-        waited.map_err(|last| doubt.take().unwrap_or(last))?;
+        match (error.status(), left()) {
+            (Status::DiskFull, None) => retries.spend(error).await?,
+            (_, None) => retries.wait(error).await?,
+            (Status::DiskFull, Some(left)) if left > 4 * WHILE_FULL => sleep(WHILE_FULL).await,
+            (_, Some(_)) => return Err(error),
+        }
     }
 }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use dunlin_protocol::message::{ClientRequest, ReplyBody, ScanPage, ScanRequest};
-use dunlin_protocol::{Action, Canary, Consistency, Epoch, Level, Status};
+use dunlin_protocol::{Action, Canary, Consistency, Epoch, Level, Status, Version};
 use tokio::time::Instant;
 
 use super::{Kind, Pages, Purpose, time_until};
@@ -16,11 +16,11 @@ impl Pages {
     pub(super) async fn fetch(&mut self, deadline: Instant) -> Result<ScanPage, Error> {
         let page = self.fetch_by_name(deadline).await;
         let is_unavailable = |error: &Error| error.status() == Status::Unavailable;
-        if self.purpose == Purpose::Write && page.as_ref().is_err_and(is_unavailable) {
+        if self.purpose != Purpose::Read && page.as_ref().is_err_and(is_unavailable) {
             let (keyspace, named) = (self.request.keyspace, self.consistency);
             let (best, least) = self.client.levels_before_write(keyspace, named);
-            if best != least {
-                (self.purpose, self.consistency) = (Purpose::Read, Some(least));
+            if best != least && self.fallback.is_none() {
+                self.fallback = Some(least);
                 return self.fetch_by_name(deadline).await;
             }
         }
@@ -135,11 +135,13 @@ impl Pages {
             let (keyspace, read) = (self.request.keyspace, Action::Read { value: true });
             let named = match self.purpose {
                 Purpose::Read => instead.or(self.consistency),
-                Purpose::Write => Some(
-                    self.client
-                        .levels_before_write(keyspace, self.consistency)
-                        .0,
-                ),
+                Purpose::Write | Purpose::Delete => self.fallback.or_else(|| {
+                    Some(
+                        self.client
+                            .levels_before_write(keyspace, self.consistency)
+                            .0,
+                    )
+                }),
             };
             let options = self.client.request_options(named, keyspace, &read);
             let consistency = options.consistency;
@@ -165,9 +167,18 @@ impl Pages {
                 limit: self.request.limit.min(limit),
                 ..self.request.clone()
             };
+            let repeats_deletes = self.purpose == Purpose::Delete
+                && self.client.cluster_version() >= Version::PLAIN_WRITES
+                && self.client.exceeds_quorum(keyspace, self.consistency);
             let observer = core.options().observer.as_deref();
             let number = observer.map_or(0, |observer| observer.page_began(&request));
             let request = match (self.kind, consistency.regional()) {
+                (Kind::Unsorted, _) if repeats_deletes => {
+                    ClientRequest::ScanToDelete(request, consistency, None)
+                }
+                (Kind::Sorted(direction), _) if repeats_deletes => {
+                    ClientRequest::ScanToDelete(request, consistency, Some(direction))
+                }
                 (Kind::Unsorted, Some(consistency)) => ClientRequest::ScanAt(request, consistency),
                 (Kind::Unsorted, None) => ClientRequest::Scan(request),
                 (Kind::Sorted(direction), at) if self.attributes_only => {

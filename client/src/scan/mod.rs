@@ -85,6 +85,8 @@ pub struct Pages {
     /// `None` for the keyspace's default.
     consistency: Option<Consistency>,
     purpose: Purpose,
+    /// The level of a scan before writes, if the best one is unavailable.
+    fallback: Option<Consistency>,
     /// The versions that the session had read before the first page, and that a quorum may lack.
     in_flight: Option<Arc<History>>,
     /// Number of entries that may still come.
@@ -116,6 +118,8 @@ enum Purpose {
     Read,
     /// The writes that depend on the scan.
     Write,
+    /// The deletes of the listed keys.
+    Delete,
 }
 
 /// Where a scan's next entry comes from.
@@ -160,6 +164,7 @@ impl Scan {
             turn: None,
             consistency: None,
             purpose: Purpose::Read,
+            fallback: None,
             in_flight: None,
             left: u64::MAX,
             timeout,

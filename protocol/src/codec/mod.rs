@@ -278,6 +278,7 @@ impl ClientRequest {
             Self::ScanAt(..) => Opcode::ClientScanAt,
             Self::ScanSorted(..) => Opcode::ClientScanSorted,
             Self::ScanAttributes(..) => Opcode::ClientScanAttributes,
+            Self::ScanToDelete(..) => Opcode::ClientScanToDelete,
             Self::Count(..) => Opcode::ClientCount,
             Self::ChangeRegions { .. } => Opcode::ClientChangeRegions,
             Self::Feed(_) => Opcode::ClientFeed,
@@ -326,6 +327,7 @@ impl ClientRequest {
             Self::ScanSorted(scan, at, direction) | Self::ScanAttributes(scan, at, direction) => {
                 encode_body(out, &(scan, at, direction))
             }
+            Self::ScanToDelete(scan, at, direction) => encode_body(out, &(scan, at, direction)),
             Self::Count(scan, at) => encode_body(out, &(scan, at)),
             Self::Feed(asked) => encode_body(out, asked),
             Self::Follow(asked, witness) => encode_body(out, &(asked, witness)),
@@ -392,6 +394,8 @@ impl ClientRequest {
                 .map(|(scan, at, direction)| Self::ScanAttributes(scan, at, direction)),
             Opcode::ClientScanSorted => decode_body(opcode, &frame.body)
                 .map(|(scan, at, direction)| Self::ScanSorted(scan, at, direction)),
+            Opcode::ClientScanToDelete => decode_body(opcode, &frame.body)
+                .map(|(scan, at, direction)| Self::ScanToDelete(scan, at, direction)),
             Opcode::ClientCount => {
                 decode_body(opcode, &frame.body).map(|(scan, at)| Self::Count(scan, at))
             }

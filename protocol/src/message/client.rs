@@ -190,6 +190,9 @@ pub enum ClientRequest {
     Settings,
     /// Change a cluster setting, in this epoch only.
     ChangeSetting(SettingChange, Epoch),
+    /// Show a page of keys that are to be deleted at this consistency, sorted or not. It also has
+    /// deleted keys whose tombstones are on too few replicas for that.
+    ScanToDelete(ScanRequest, Consistency, Option<Direction>),
 }
 
 impl ClientRequest {
@@ -230,6 +233,7 @@ impl ClientRequest {
             | Self::ScanAt(scan, _)
             | Self::ScanSorted(scan, ..)
             | Self::ScanAttributes(scan, ..)
+            | Self::ScanToDelete(scan, ..)
             | Self::Count(scan, _) => Some((scan.keyspace.owner(), Right::Read)),
             Self::Feed(asked) | Self::Follow(asked, _) => {
                 Some((asked.keyspace.owner(), Right::Read))

@@ -135,10 +135,11 @@ pub enum Opcode {
     ClientSettings = 0x66,
     ClientChangeSetting = 0x67,
     ClientBatchWithIds = 0x68,
+    ClientScanToDelete = 0x69,
 }
 
 impl Opcode {
-    const ALL: [Self; 66] = [
+    const ALL: [Self; 67] = [
         Self::Hello,
         Self::Welcome,
         Self::Trace,
@@ -188,6 +189,7 @@ impl Opcode {
         Self::ClientHot,
         Self::ClientBatch,
         Self::ClientBatchWithIds,
+        Self::ClientScanToDelete,
         Self::PeerBatch,
         Self::PeerOutage,
         Self::ClientAutoRemove,
@@ -248,7 +250,9 @@ impl Opcode {
             | Self::ClientReplicaScan => Version(2),
             Self::ClientAcceptClock => Version::ACCEPT_CLOCK,
             Self::ClientLearnTopology => Version::LEARN_TOPOLOGY,
-            Self::PeerTime | Self::ClientBatchWithIds => Version::PLAIN_WRITES,
+            Self::PeerTime | Self::ClientBatchWithIds | Self::ClientScanToDelete => {
+                Version::PLAIN_WRITES
+            }
             Self::PeerSettle => Version::FAR_WORK,
             Self::PeerRunning | Self::PeerDeleting | Self::PeerContended | Self::PeerDrops => {
                 Version::BOOKKEEPING

@@ -145,7 +145,7 @@ fn a_scan_of_a_home_that_moves_away_leaves_no_pending_out() {
     let mut scan = Scan::new(ScanPlan {
         target: between_homes(NEAR, FAR),
         order: Vec::new(),
-        want_value: true,
+        listing: dunlin_quorum::Listing::Values,
         wall: Millis(1),
         after: None,
         limit: 10,

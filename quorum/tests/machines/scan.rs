@@ -5,7 +5,9 @@ use dunlin_protocol::register::{PendingView, View, Want};
 use dunlin_protocol::{
     Ballot, Content, Key, Level, Millis, PartitionId, Quorums, Record, ReplicaSet, Status, Tick,
 };
-use dunlin_quorum::{PageRequest, Scan, ScanEffect, ScanEnding, ScanItem, ScanPlan, Target};
+use dunlin_quorum::{
+    Listing, PageRequest, Scan, ScanEffect, ScanEnding, ScanItem, ScanPlan, Target,
+};
 
 use crate::cluster::{DEADLINE, SPECULATE_AFTER, record, refused, stamp, timed_out};
 
@@ -102,6 +104,16 @@ fn page(held: &Held, request: &PageRequest) -> ReplicaPage {
 }
 
 fn scan(replicas: usize, level: &str, limit: u32, after: Option<&str>) -> Scan {
+    listing(replicas, level, limit, after, Listing::Values)
+}
+
+fn listing(
+    replicas: usize,
+    level: &str,
+    limit: u32,
+    after: Option<&str>,
+    listing: Listing,
+) -> Scan {
     let level: Level = level.parse().expect(level);
     let target = Target {
         scope: Default::default(),
@@ -114,7 +126,7 @@ fn scan(replicas: usize, level: &str, limit: u32, after: Option<&str>) -> Scan {
     Scan::new(ScanPlan {
         target,
         order: (0..replicas).collect(),
-        want_value: true,
+        listing,
         wall: NOW,
         after: after.map(place),
         limit,
@@ -366,4 +378,20 @@ fn slow_replicas_are_hedged_and_given_up() {
         slow.handle_timeout(at);
     }
     assert_eq!(asked, 5, "whoever stands in may hang, too");
+}
+
+#[test]
+fn a_listing_for_deletes_has_tombstones_that_are_on_too_few_replicas() {
+    let listed = |level: &str, third: View| {
+        let mut scan = listing(3, level, 9, None, Listing::KeysToDelete);
+        let held = [deleted(2), deleted(2), third].map(|it| Some(vec![("a", it)]));
+        match run(&mut scan, &held) {
+            ScanEnding::Page { items, .. } => items.len(),
+            failed => panic!("{failed:?}"),
+        }
+    };
+    assert_eq!(listed("all", plain(1)), 1);
+    assert_eq!(listed("all", deleted(1)), 1, "a put may be in flight");
+    assert_eq!(listed("all", deleted(2)), 0);
+    assert_eq!(listed("quorum", plain(1)), 0);
 }

@@ -132,3 +132,29 @@ fn a_deletion_reports_a_long_outage_and_outlasts_a_short_one() {
         Ok(())
     });
 }
+
+#[test]
+fn a_deletion_above_a_quorum_repeats_deletes_that_only_the_home_has() {
+    regions().run(async |net| {
+        let near = net.client_in(EU).await?;
+        let settings = settings(Serial::Home(EU.to_owned()), 2, QUORUM, QUORUM);
+        near.create_keyspace_with("homed", &settings).await?;
+        net.sleep(Duration::from_secs(5)).await;
+        let near = near.in_keyspace("homed");
+        near.put("a", "1").consistency(ALL).await?;
+        near.delete("a").await?;
+        // The far region loses power before the tombstone arrives.
+        net.crash_region(FAR);
+        net.sleep(Duration::from_secs(5)).await;
+        net.restart_region(FAR);
+        let deleted = loop {
+            match near.delete_prefix("a").consistency(EachQuorum).await {
+                Ok(deleted) => break deleted,
+                Err(_) => net.sleep(Duration::from_millis(20)).await,
+            }
+        };
+        assert_eq!(deleted, 1);
+        assert_eq!(near.delete_prefix("a").consistency(EachQuorum).await?, 0);
+        Ok(())
+    });
+}

@@ -41,7 +41,9 @@ impl RequestKind {
             ClientRequest::OperateAt(operation, terms) => {
                 Some(Self::of_operation(operation, topology).at(terms.consistency))
             }
-            ClientRequest::ScanAt(scan, at) => Some(Self::of_scan(scan, topology).at(Some(*at))),
+            ClientRequest::ScanAt(scan, at) | ClientRequest::ScanToDelete(scan, at, _) => {
+                Some(Self::of_scan(scan, topology).at(Some(*at)))
+            }
             ClientRequest::ScanSorted(scan, at, _)
             | ClientRequest::ScanAttributes(scan, at, _)
             | ClientRequest::Count(scan, at) => Some(Self::of_scan(scan, topology).at(*at)),

@@ -148,3 +148,23 @@ fn messages_are_what_they_were() {
         ClientReply::read,
     );
 }
+
+#[test]
+fn the_scan_before_deletes_is_what_it_was() {
+    let scans = super::client_requests()
+        .into_iter()
+        .filter_map(|request| match request {
+            ClientRequest::Scan(scan) => Some(ClientRequest::ScanToDelete(
+                scan,
+                dunlin_protocol::Consistency::EachQuorum,
+                Some(dunlin_protocol::message::Direction::Ascending),
+            )),
+            _ => None,
+        });
+    check(
+        (GOLDEN, "ScanToDelete"),
+        &Vec::from_iter(scans.take(1)),
+        ClientRequest::write,
+        ClientRequest::read,
+    );
+}

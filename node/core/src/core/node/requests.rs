@@ -39,6 +39,7 @@ impl Node {
             | ClientRequest::ScanAt(..)
             | ClientRequest::ScanSorted(..)
             | ClientRequest::ScanAttributes(..)
+            | ClientRequest::ScanToDelete(..)
             | ClientRequest::Count(..)
             | ClientRequest::Feed(_)
             | ClientRequest::Follow(..)
@@ -131,6 +132,11 @@ impl Node {
             ClientRequest::ScanAttributes(scan, at, direction) => {
                 self.with_coordinator(now, out, |c, cx| {
                     c.scan_sorted(caller(), scan, at, direction, true, cx)
+                })
+            }
+            ClientRequest::ScanToDelete(scan, at, direction) => {
+                self.with_coordinator(now, out, |c, cx| {
+                    c.scan_to_delete(caller(), scan, at, direction, cx)
                 })
             }
             ClientRequest::Count(scan, at) => {

@@ -78,6 +78,7 @@ impl Node {
             | ClientRequest::ScanAt(scan, _)
             | ClientRequest::ScanSorted(scan, ..)
             | ClientRequest::ScanAttributes(scan, ..)
+            | ClientRequest::ScanToDelete(scan, ..)
             | ClientRequest::Count(scan, _) => scan.keyspace,
             ClientRequest::Batch(batch) => batch.keyspace,
             _ => return None,

@@ -92,6 +92,7 @@ impl Tracer {
             | ClientRequest::ScanAt(it, _)
             | ClientRequest::ScanSorted(it, ..)
             | ClientRequest::ScanAttributes(it, ..)
+            | ClientRequest::ScanToDelete(it, ..)
             | ClientRequest::Count(it, _) => (it.keyspace, None),
             ClientRequest::Batch(it) => (it.keyspace, None),
             _ => return,

@@ -9,7 +9,7 @@ use dunlin_protocol::{
     Content, Epoch, Key, Mark, NodeId, OpId, Outcome, PartitionId, PreferenceList, RequestOptions,
     Tick,
 };
-use dunlin_quorum::{Gathering, Scan, ScanItem};
+use dunlin_quorum::{Gathering, Listing, Scan, ScanItem};
 
 use super::PAGE_ENTRIES;
 use crate::core::coordinator::Caller;
@@ -86,6 +86,7 @@ pub(in super::super) struct ScanFlight {
     pub(super) op_id: OpId,
     pub(in super::super) request: ScanRequest,
     pub(super) kind: Kind,
+    pub(super) listing: Listing,
     pub(super) options: RequestOptions,
     pub(super) deadline: Tick,
     /// From this time on nothing new is begun for a page that has advanced. The client resumes from

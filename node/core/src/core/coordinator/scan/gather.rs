@@ -37,7 +37,7 @@ impl Coordinator {
             direction,
             after: at.after.clone(),
             limit: scan.next_limit(),
-            want_value: !scan.request.keys_only,
+            listing: scan.listing,
             wall: scan.op_id.wall(),
         };
         let (goal, span) = match &scan.kind {

@@ -19,7 +19,7 @@ use std::time::Duration;
 use dunlin_protocol::message::{Direction, EntryView, ScanCursor, ScanRequest};
 use dunlin_protocol::{Answer, Content, Key, Outcome, PartitionId, Status};
 use dunlin_protocol::{Consistency, Level, Version};
-use dunlin_quorum::{GatherEffect, ScanEffect};
+use dunlin_quorum::{GatherEffect, Listing, ScanEffect};
 
 use super::admission::check_version;
 use super::admission::{LONGEST_TIMEOUT, no_keyspace, replicas_of};
@@ -44,7 +44,7 @@ impl Coordinator {
         let kind = Kind::Unsorted {
             has_rounds: cx.has_version(Version::FAR_WORK),
         };
-        self.begin_scan(caller, request, consistency, kind, cx);
+        self.begin_scan(caller, request, consistency, kind, None, cx);
     }
 
     /// Checks a client's sorted scan and starts it. With `attributes_only`, its values are empty.
@@ -61,7 +61,29 @@ impl Coordinator {
             direction,
             attributes_only,
         };
-        self.begin_scan(caller, request, consistency, kind, cx);
+        self.begin_scan(caller, request, consistency, kind, None, cx);
+    }
+
+    /// Checks a client's scan of keys that it will delete, and starts it.
+    pub(crate) fn scan_to_delete(
+        &mut self,
+        caller: Caller,
+        request: ScanRequest,
+        consistency: Consistency,
+        direction: Option<Direction>,
+        cx: &mut Context<'_>,
+    ) {
+        let has_rounds = cx.has_version(Version::FAR_WORK);
+        let kind = direction.map_or(Kind::Unsorted { has_rounds }, |direction| Kind::Sorted {
+            direction,
+            attributes_only: false,
+        });
+        let request = ScanRequest {
+            keys_only: true,
+            ..request
+        };
+        let listing = Some(Listing::KeysToDelete);
+        self.begin_scan(caller, request, Some(consistency), kind, listing, cx);
     }
 
     /// Checks a client's count and starts it.
@@ -74,7 +96,7 @@ impl Coordinator {
     ) {
         (request.limit, request.keys_only) = (PAGE_ENTRIES, true);
         let kind = Kind::Count(Count::default());
-        self.begin_scan(caller, request, consistency, kind, cx);
+        self.begin_scan(caller, request, consistency, kind, None, cx);
     }
 
     fn begin_scan(
@@ -83,6 +105,7 @@ impl Coordinator {
         mut request: ScanRequest,
         consistency: Option<Consistency>,
         kind: Kind,
+        listing: Option<Listing>,
         cx: &mut Context<'_>,
     ) {
         let mut options = decode_scan(&request, consistency, cx.placement);
@@ -154,6 +177,11 @@ impl Coordinator {
             reply_deadline: cx.now.tick + timeout * 3 / 4,
             asked_from: start.clone(),
             kind,
+            listing: listing.unwrap_or(if request.keys_only {
+                Listing::Keys
+            } else {
+                Listing::Values
+            }),
             stride: 0,
             boost: 1,
             at: Some(start.clone()).filter(|start| start.partition <= highest),

@@ -62,7 +62,7 @@ impl Coordinator {
             target,
             speculate_after,
             order,
-            want_value: !scan.request.keys_only,
+            listing: scan.listing,
             wall: scan.op_id.wall(),
             after,
             limit,
