@@ -104,3 +104,37 @@ fn tombstones_of_absent_keys_leave_space_for_those_that_free_it() {
     let second = small.fill(first + absent + 1, |n| expiring(n, 16 << 10, 0));
     assert!(second * 2 > first, "{first}, then {second}");
 }
+
+#[test]
+fn a_discard_frees_it_although_level_0_has_a_long_table() {
+    let disk = MemoryDisk::new();
+    let options = Options {
+        memtable_bytes: 8 << 20,
+        table_bytes: 8 << 20,
+        ..MEDIUM
+    };
+    let small = Small(
+        Engine::open(Arc::new(disk.clone()), options)
+            .expect("opens")
+            .0,
+    );
+    for n in 0..5_000 {
+        assert!(small.store(n, &expiring(n + 1, 400, 0)));
+        if n % 50 == 0 {
+            let large = expiring(n + 1, 16 << 10, 0);
+            store(&small.0, key(2, &n.to_be_bytes()), &large).expect("has space");
+            small.maintain(0);
+        }
+    }
+    crate::support::flush(&small.0);
+    assert!(small.store(5_000, &expiring(5_001, 400, 0)));
+    small.maintain(usize::MAX);
+    let used = || disk.used();
+    disk.set_capacity(Some(used()));
+    small.fill(5_001, |n| expiring(n + 1, 400, 0));
+    let dropped = (PartitionId(2), KeyspaceId::DEFAULT);
+    small.0.discard(&[dropped], &[]).expect("has a reserve");
+    (0..5).for_each(|_| small.maintain(usize::MAX));
+    assert_eq!(small.0.discarded(), []);
+    assert!(small.fill(20_000, |n| expiring(n, 400, 0)) > 100);
+}

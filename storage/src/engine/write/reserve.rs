@@ -78,7 +78,9 @@ impl Engine {
         }
         let held = [old.record, old.pending.map(|(_, held)| held)];
         let mut values = held.into_iter().flatten().filter(|it| !it.head.tombstone);
-        let frees_segment = values.clone().any(|it| it.place.segment().is_some());
+        let frees_segment = values
+            .clone()
+            .any(|it| it.place.segment().is_some() || it.head.chunked_len.is_some());
         let is_at_work = self.backlog.is_due.load(Ordering::Relaxed);
         !frees_segment && (is_at_work || values.next().is_none())
     }
