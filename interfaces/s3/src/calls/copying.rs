@@ -40,7 +40,7 @@ impl Call {
         } = self.original().await?;
         let algorithm = self.head.algorithm()?;
         let metadata = match self.head.header("x-amz-metadata-directive") {
-            Some("REPLACE") => self.head.metadata()?,
+            Some("REPLACE") => object.with_type(self.head.metadata()?),
             None | Some("COPY") if is_target && algorithm.is_none() => {
                 return Err(Code::InvalidRequest
                     .because("a copy onto itself needs x-amz-metadata-directive: REPLACE"));

@@ -9,6 +9,7 @@ use super::{Algorithm, Bucket, Checksum};
 use crate::error::Result;
 use crate::hex;
 
+const REDIS_TYPE: &str = "redis-type";
 /// Holds `ETAG LENGTH HASH`, optionally followed by `ALGORITHM CHECKSUM` and by `PART LENGTH`. The
 /// length and the start of the BLAKE3 tie the digests to their value.
 const DIGESTS: &str = Attributes::S3_DIGESTS;
@@ -106,6 +107,13 @@ impl Object {
         len.parse().ok().filter(|it| *it > 0)
     }
 
+    /// Adds the type of a Redis collection, which S3 clients cannot see, to a copy's new metadata.
+    pub fn with_type(&self, mut metadata: Attributes) -> Attributes {
+        let all = self.value.attributes.0.iter();
+        (metadata.0).extend(all.filter(|(name, _)| name == REDIS_TYPE).cloned());
+        metadata
+    }
+
     /// Returns the attributes that a copy inherits.
     pub fn metadata(&self) -> Attributes {
         let all = self.value.attributes.0.iter();
@@ -174,7 +182,7 @@ fn has_own_name(attribute: &str) -> bool {
 }
 
 fn is_internal(attribute: &str) -> bool {
-    [DIGESTS, UPLOAD, Attributes::LOCK_HOLDER, "redis-type"].contains(&attribute)
+    [DIGESTS, UPLOAD, Attributes::LOCK_HOLDER, REDIS_TYPE].contains(&attribute)
 }
 
 #[cfg(test)]

@@ -186,3 +186,16 @@ fn a_version_guards_what_an_etag_cannot() {
         Ok(())
     });
 }
+
+#[test]
+fn new_metadata_keeps_the_type_of_a_redis_collection() {
+    Cluster::new(1).steady().seeds(0..1).run(async |net| {
+        let client = net.client().await?;
+        let put = client.put("k", "members").attribute("old", "1");
+        put.attribute("redis-type", "set").await?;
+        let object = Bucket::new(&client, None).get("k").await?.expect("stored");
+        let metadata = object.with_type(Attributes::default());
+        assert_eq!(metadata.0, [("redis-type".to_owned(), "set".to_owned())]);
+        Ok(())
+    });
+}
