@@ -220,7 +220,7 @@ impl Pass {
     ) -> Result<(), Error> {
         let partitions = (lane * width..(lane + 1) * width).map(|it| PartitionId(it as u16));
         let mut open = BTreeSet::from_iter(partitions.clone());
-        let timeout = self.feed_timeout();
+        let (timeout, epoch) = (self.feed_timeout(), self.client.topology().epoch);
         let changes = self
             .client
             .changes()
@@ -247,8 +247,12 @@ impl Pass {
                 Ok(None) => break,
                 Err(error)
                     if !self.is_held
-                        && Box::pin(self.can_scan_instead(&error, timeout < self.timeout))
-                            .await =>
+                        && Box::pin(self.can_scan_instead(
+                            &error,
+                            timeout < self.timeout,
+                            epoch,
+                        ))
+                        .await =>
                 {
                     return Box::pin(self.scan(lane, open, sender)).await;
                 }

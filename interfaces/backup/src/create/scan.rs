@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use dunlin_client::{Consistency, Entry, Health, Level, Retries, ScanCursor, Status};
 use dunlin_client::{boxed, join_all};
-use dunlin_protocol::{PartitionId, Replicas};
+use dunlin_protocol::{Epoch, PartitionId, Replicas};
 use tokio::sync::mpsc;
 
 use super::pass::{LaneEvent, Page, Pass};
@@ -44,11 +44,13 @@ impl Pass {
         }
     }
 
-    /// Returns whether a copy or full disks may have caused an error of the change feed.
+    /// Returns whether a copy, full disks or topology changes after the epoch `began` may have
+    /// caused an error of the change feed.
     pub(super) async fn can_scan_instead(
         &self,
         error: &dunlin_client::Error,
         was_hurried: bool,
+        began: Epoch,
     ) -> bool {
         if was_hurried && error.is_transient() {
             return true;
@@ -56,7 +58,7 @@ impl Pass {
         if error.status() != Status::Unavailable {
             return false;
         }
-        if self.any_partition(|_| true) {
+        if self.any_partition(|_| true) || self.client.topology().epoch != began {
             return true;
         }
         let (client, timeout) = (&self.client, STATUS_TIMEOUT + 4 * self.client.distance());

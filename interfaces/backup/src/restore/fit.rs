@@ -29,26 +29,29 @@ pub(super) fn fit(
     is_in_place: bool,
 ) -> (Fitted, Vec<String>) {
     let mut changed = Vec::new();
-    let at_most = |replicas: u8, nodes: usize| usize::from(replicas).min(nodes).max(1) as u8;
-    let known = saved.regions.iter().filter_map(|(region, replicas)| {
-        Some((region.clone(), at_most(*replicas, *nodes.get(&**region)?)))
-    });
-    let regions: BTreeMap<_, _> = known.collect();
-    let replicas = if regions.is_empty() {
-        at_most(saved.replicas, nodes.values().sum())
-    } else {
-        regions
-            .values()
-            .fold(0, |sum: u8, it| sum.saturating_add(*it))
+    let mut regions = saved.regions.clone();
+    regions.retain(|region, _| nodes.contains_key(&**region));
+    let sum = |of: &BTreeMap<String, u8>, otherwise: u8| {
+        let counts = of.values().copied();
+        counts.reduce(u8::saturating_add).unwrap_or(otherwise)
     };
+    let factor = sum(&regions, saved.replicas);
+    // The factors stay, so that nodes which join later get their replicas.
+    let at_most = |replicas: u8, nodes: usize| usize::from(replicas).min(nodes).max(1) as u8;
+    let placed = (regions.iter()).map(|(name, it)| (name.clone(), at_most(*it, nodes[&**name])));
+    let placed = BTreeMap::from_iter(placed);
+    let replicas = sum(&placed, at_most(factor, nodes.values().sum()));
     let (before, after) = (
         rule(saved.replicas, &saved.regions),
-        rule(replicas, &regions),
+        rule(replicas, &placed),
     );
     if before != after {
-        changed.push(format!(
-            "--replicas is {after} instead of {before}, because the cluster lacks the nodes"
-        ));
+        let why = if regions == saved.regions {
+            "until more nodes join"
+        } else {
+            "because the cluster lacks regions"
+        };
+        changed.push(format!("--replicas is {after} instead of {before}, {why}"));
     }
     let serial = match &saved.serial {
         Serial::Home(home) if !regions.contains_key(home) => {
@@ -64,7 +67,7 @@ pub(super) fn fit(
         serial => serial.clone(),
     };
     let is_balanced =
-        nodes.len() > 2 && replicas > 2 && regions.values().all(|it| 2 * it < replicas);
+        nodes.len() > 2 && replicas > 2 && placed.values().all(|it| 2 * it < replicas);
     let survives_region = saved.survives_region && is_balanced && version >= Version::FAILOVER;
     if saved.survives_region && !survives_region {
         changed.push(
@@ -90,7 +93,7 @@ pub(super) fn fit(
         Level::All
     };
     let result = Settings {
-        replicas,
+        replicas: factor,
         regions: regions.clone(),
         serial: serial.clone(),
         survives_region,
@@ -117,7 +120,7 @@ pub(super) fn fit(
     let mut settings = RegionSettings::default().serial(serial);
     settings.survives_region = survives_region;
     if regions.is_empty() {
-        first.push(Setting::Replicas(replicas))
+        first.push(Setting::Replicas(factor))
     } else {
         settings.regions = Some(regions)
     }
@@ -249,7 +252,7 @@ mod tests {
             );
             let said = changed.iter().filter_map(|it| it.split(" instead").next());
             assert_eq!(said.collect::<Vec<_>>(), expected);
-            let has_number = fitted.first.basic.contains(&Setting::Replicas(4));
+            let has_number = fitted.first.basic.contains(&Setting::Replicas(5));
             assert_eq!(has_number, fitted.first.extended.regions.regions.is_none());
         }
         saved.levels.write = Some(dunlin_protocol::Consistency::LocalQuorum);
