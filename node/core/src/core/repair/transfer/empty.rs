@@ -21,6 +21,8 @@ const MOST_COPIED_BLINDLY: usize = 64;
 /// With more partitions than that, too, but only for this long: a replica may be able to answer for
 /// each keyspace that is left, though not for the group.
 const PATIENCE: Duration = Duration::from_secs(10);
+/// After that, no more than this many wait for their copy. The others get another search.
+const MOST_WAITING_BLINDLY: usize = 256;
 
 /// Partitions of one assignment that may be empty.
 pub(super) struct Search {
@@ -224,6 +226,11 @@ impl Transfers {
                     .filter(|it| search.keyspaces.binary_search(it).is_ok())
                     .collect()
             } else if search.insists {
+                self.parked.insert(moving);
+                continue;
+            } else if self.waiting.len() >= MOST_WAITING_BLINDLY {
+                // The search needs them, and their silence may be over.
+                self.silent.clear();
                 self.parked.insert(moving);
                 continue;
             } else {
