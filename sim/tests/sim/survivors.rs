@@ -182,3 +182,49 @@ fn a_node_that_joined_after_a_snapshot_does_not_undo_the_rollback() {
         Ok(())
     });
 }
+
+#[test]
+fn copies_from_different_moments_never_give_one_epoch_two_topologies() {
+    cluster().run(async |net| {
+        let client = net.client().await?;
+        client.create_keyspace("early", &[]).await?;
+        net.sleep(3 * SECOND).await;
+        let mut snapshots = vec![(1, net.files(1)), (2, net.files(2))];
+        client.create_keyspace("late", &[]).await?;
+        net.sleep(3 * SECOND).await;
+        snapshots.push((3, net.files(3)));
+        (1..=3).for_each(|node| net.crash(node));
+        net.sleep(SECOND).await;
+        for (node, mut files) in snapshots {
+            files.retain(|(name, _)| name != "LIVES");
+            net.replace_files(node, &files);
+        }
+        (1..=2).for_each(|node| net.restart(node));
+        net.sleep(8 * SECOND).await;
+        // A restart does not end the wait.
+        net.crash(1);
+        net.sleep(SECOND).await;
+        net.restart(1);
+        net.sleep(8 * SECOND).await;
+        let client = net.client_with(|it| it.contact_points.truncate(1)).await?;
+        client.put("key", 1).await?;
+        let refused = client
+            .create_keyspace("fresh", &[])
+            .await
+            .expect_err("it waits");
+        assert!(
+            refused.to_string().contains("start or remove node 3"),
+            "{refused}"
+        );
+        net.restart(3);
+        net.sleep(3 * SECOND).await;
+        client.create_keyspace("fresh", &[]).await?;
+        let topology = client.refresh_topology().await?;
+        assert!(
+            ["late", "fresh"]
+                .iter()
+                .all(|it| topology.keyspace_named(it).is_some())
+        );
+        Ok(())
+    });
+}

@@ -35,6 +35,10 @@ pub struct Lives {
     /// How this node treats its wall clock. Earlier releases ignore and drop this field, too.
     #[serde(default)]
     clock: ClockNote,
+    /// Whether this file was deleted for a rollback, and some member has not run since. Earlier
+    /// releases ignore and drop the field.
+    #[serde(default)]
+    is_rolled_back: bool,
     /// The life of each member before the one in `seen`.
     #[serde(skip)]
     earlier: BTreeMap<NodeId, Life>,
@@ -165,11 +169,21 @@ impl Lives {
 
     /// Knows of no life, and is to be stored even so. A missing file then says that somebody has
     /// deleted it.
-    pub(crate) fn unstored() -> Self {
+    pub(crate) fn unstored(is_rolled_back: bool) -> Self {
         Self {
+            is_rolled_back,
             unkept: Unkept::Life,
             ..Self::default()
         }
+    }
+
+    pub(crate) fn is_rolled_back(&self) -> bool {
+        self.is_rolled_back
+    }
+
+    /// Notes that all members have run since the rollback.
+    pub(crate) fn end_rollback(&mut self) {
+        (self.is_rolled_back, self.unkept) = (false, Unkept::Life);
     }
 
     /// Encodes what is known if it has to be stored now.

@@ -228,3 +228,14 @@ fn no_read_shows_an_uncovered_value_while_another_replica_has_the_newer_one() {
     net.let_go();
     replica.assert_recovers();
 }
+
+#[test]
+fn the_salvage_of_a_sole_replica_is_recorded_as_a_loss() {
+    let mut replica = Replica::new();
+    replica.rot();
+    let result = replica.salvage();
+    replica.net.input(replica.node, result);
+    replica.assert_recovers();
+    let placement = replica.net.nodes[replica.node].placement();
+    assert_eq!(placement.extension().expect("upgraded").losses.len(), 1);
+}

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use dunlin_membership::{follows_imposition, is_void};
 use dunlin_protocol::phrase::{REMOVED, STOP_NODE, STRANGERS};
-use dunlin_protocol::{Canary, Extended, NodeId, NodeList, Status, Tick, Topology};
+use dunlin_protocol::{Canary, Epoch, Extended, NodeId, NodeList, Status, Tick, Topology};
 
 use super::Gossip;
 use crate::core::outbox::Outbox;
@@ -111,6 +111,11 @@ impl Gossip {
             None if node < topology.next_node && was_member => Membership::Left,
             None => Membership::Unknown,
         }
+    }
+
+    /// Returns the last epoch in which this node has lost replicas.
+    pub(crate) fn last_loss(&self) -> Option<Epoch> {
+        self.topologies.extension.losses.get(&self.me).copied()
     }
 
     /// Handles a peer's word that this node is no member any more.

@@ -3,6 +3,7 @@
 //! Only whole topologies do. A new member begins with one that came through a client, and may lack
 //! its extension. It passes nothing on until a peer has sent it a whole one.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -33,6 +34,24 @@ impl Gossip {
     /// Whether somebody has named a later epoch than this node knows.
     pub(super) fn is_behind(&self) -> bool {
         self.heard > self.topologies.latest()
+    }
+
+    /// Returns the members whose copies may hold a later topology, because they have not run since
+    /// a rollback, or because their topology has not arrived yet.
+    pub(crate) fn unmet_since_rollback(&mut self, peers: &Peers) -> BTreeSet<NodeId> {
+        if !self.lives.is_rolled_back() {
+            return BTreeSet::new();
+        }
+        let topology = self.placement().topology();
+        let is_unmet = |node: &NodeId| {
+            let is_ahead = peers.has_epoch(*node, Epoch(topology.epoch.0 + 1));
+            *node != self.me && (is_ahead || !peers.has_epoch(*node, Epoch(0)))
+        };
+        let unmet = BTreeSet::from_iter(topology.staying().map(|it| it.id).filter(is_unmet));
+        if unmet.is_empty() {
+            self.lives.end_rollback();
+        }
+        unmet
     }
 
     /// Notes that a peer has this epoch. If it is a later one, asks the peer for its topology.

@@ -1,6 +1,5 @@
 //! The steps of a node that deal with damaged and missing data.
 
-use dunlin_membership::Chore;
 use dunlin_protocol::Now;
 use dunlin_protocol::message::{Health, RepairStatus};
 use dunlin_protocol::phrase::REWRITE_VALUES;
@@ -61,8 +60,7 @@ impl Node {
         if self.clock.is_confirmed() {
             let unfit = salvage.handle_round(now.wall, &mut self.gossip, &mut self.replica);
             if !unfit.is_empty() {
-                let chore = Chore::NeedAll(unfit);
-                self.with_jobs(now, out, |jobs, cx| jobs.topology.want_chore(chore, cx));
+                self.with_jobs(now, out, |jobs, cx| jobs.topology.want_salvage(unfit, cx));
             }
         }
     }

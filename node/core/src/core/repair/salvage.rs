@@ -104,7 +104,8 @@ impl Salvage {
     }
 }
 
-/// Returns the unit's partition if a quorum with this replica could miss what another one holds.
+/// Returns the unit's partition if a quorum with this replica could miss what another one holds,
+/// or if backups and watches cannot know of the loss yet.
 fn unfit_placement(unit: Unit, began: Epoch, gossip: &Gossip) -> Option<Moving> {
     let topology = gossip.placement().topology();
     let moving = Moving {
@@ -112,6 +113,7 @@ fn unfit_placement(unit: Unit, began: Epoch, gossip: &Gossip) -> Option<Moving> 
         partition: unit.partition,
         number: began,
     };
-    let is_unfit = !topology.replicas_at(moving)?.is_fit_for_salvage(began);
+    let is_unfit = !topology.replicas_at(moving)?.is_fit_for_salvage(began)
+        || gossip.last_loss() <= Some(began);
     (is_unfit && gossip.topologies.version() >= Version::RECOVERY).then_some(moving)
 }

@@ -3,7 +3,27 @@
 
 use std::collections::BTreeSet;
 
-use dunlin_protocol::{Extended, Holder, Keyspace, NodeId, Topology, Version};
+use dunlin_membership::{ChangeError, Chore};
+use dunlin_protocol::{Extended, Holder, Keyspace, Moving, NodeId, Topology, Version};
+
+/// Returns what follows `present` when `me` salvages replicas of these partitions: their quorums
+/// need all replicas, and the loss is on record.
+pub(super) fn salvage(
+    present: &Extended,
+    partitions: &[Moving],
+    me: NodeId,
+) -> Result<Option<Extended>, ChangeError> {
+    let next = Chore::NeedAll(partitions.to_vec()).next_topology(&present.topology)?;
+    let noted = present.extension.losses.get(&me).copied();
+    if next.is_none() && partitions.iter().all(|it| noted > Some(it.number)) {
+        return Ok(None);
+    }
+    // The placement of a sole replica does not change.
+    let next = next.unwrap_or_else(|| super::extending::in_next_epoch(&present.topology));
+    let mut next = present.extension.extend(next);
+    next.extension.losses.insert(me, next.topology.epoch);
+    Ok(Some(next))
+}
 
 /// Notes each node whose replica ends with `next`, unless it is alive and a finished rebalancing
 /// takes the replica away. Catch-up has then passed on what only that replica had.

@@ -66,6 +66,8 @@ enum Task {
     LeaveRegion(KeyspaceId, String),
     Region(RegionChange),
     Chore(Chore),
+    /// This node salvages replicas of these partitions.
+    Salvage(Vec<Moving>),
     AutoRemove(auto_remove::Edit),
     /// Frees the former names that no quorum goes by any more.
     FreeNames,
@@ -100,6 +102,8 @@ pub(crate) struct Reconfigurer {
     soundness: Soundness,
     pub(crate) outage: Outage,
     pub(crate) strangers: Strangers,
+    /// The members whose copies may hold a later topology after a rollback.
+    pub(crate) unmet: BTreeSet<NodeId>,
     /// What this node's files say, as opposed to the topology.
     pub(crate) own_settings: NodeSettings,
     /// This node's damaged replicas whose loss an operator has just accepted.
@@ -444,9 +448,9 @@ impl Reconfigurer {
         };
         let own = cx.placement.epoch();
         match stored {
-            Ok(stored) if is_superseded(stored.topology.epoch, cx.placement.topology()) => {
-                self.plan_own(condition, cx)
-            }
+            // It precedes an imposed topology, or the keepers' copies were the older ones in a
+            // rollback. In any other case the condition fails.
+            Ok(stored) if stored.topology.epoch < own => self.plan_own(condition, cx),
             Ok(stored) if stored.topology.epoch > own => {
                 // Its keepers may be others, and only they may decide what follows it.
                 self.decided = Some(stored);
@@ -499,7 +503,7 @@ impl Reconfigurer {
         if let Some(refusal) = renames::refuse_name(&wanted.task, &whole, cx) {
             return self.end_change(refusal, cx);
         }
-        let plan = Plan::new(whole, wanted, cx);
+        let plan = Plan::new(whole, wanted, &self.unmet, cx);
         self.step = Step::Computing(cx.placement.epoch(), condition);
         self.computation = Some(Computation::new(|| Product::Planned(plan.compute())));
     }

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use dunlin_membership::{Losses, change_region, leave_region, next_topology_with};
 use dunlin_protocol::message::RegionChange;
-use dunlin_protocol::{Change, Extended, Millis, NodeId, Outcome, Status, Topology};
+use dunlin_protocol::{Change, Extended, Millis, NodeId, NodeList, Outcome, Status, Topology};
 
 use super::{Task, Waiter, Wanted, auto_remove, extending, lost, renames, settings};
 use crate::core::context::Context;
@@ -17,11 +17,19 @@ pub(super) struct Plan {
     alive: BTreeSet<NodeId>,
     /// The renames that no quorum can be unaware of.
     fenced: Vec<renames::Rename>,
+    /// The members that have not run since a rollback.
+    unmet: BTreeSet<NodeId>,
+    me: NodeId,
     now: Millis,
 }
 
 impl Plan {
-    pub(super) fn new(present: Extended, wanted: &Wanted, cx: &Context<'_>) -> Self {
+    pub(super) fn new(
+        present: Extended,
+        wanted: &Wanted,
+        unmet: &BTreeSet<NodeId>,
+        cx: &Context<'_>,
+    ) -> Self {
         let members = present.topology.members.iter().map(|it| it.id);
         let is_fenced = |rename: &renames::Rename| {
             matches!(wanted.task, Task::FreeNames)
@@ -33,6 +41,8 @@ impl Plan {
             waiter: wanted.to,
             alive: members.filter(|it| cx.peers.is_working(*it)).collect(),
             fenced: open.filter(is_fenced).collect(),
+            unmet: unmet.clone(),
+            me: cx.me,
             now: cx.now.wall,
             present,
         }
@@ -56,6 +66,7 @@ impl Plan {
             }
             Task::Region(change) => change_region(present, change, self.now).map(extend),
             Task::Chore(chore) => chore.next_topology(present).map(extend),
+            Task::Salvage(partitions) => lost::salvage(whole, partitions, self.me),
             Task::AutoRemove(edit) => edit.apply(whole),
             Task::FreeNames => Ok(renames::free_names(whole, &self.fenced, self.now)),
         };
@@ -65,6 +76,16 @@ impl Plan {
         if epoch.is_some_and(|epoch| epoch != present.epoch) {
             let message = "the topology has changed meanwhile: try again";
             return Err(Outcome::because(Status::StaleEpoch, message));
+        }
+        let gives_up = |node| next.topology.member(node).is_none_or(|it| it.is_leaving);
+        let is_failover = matches!(self.task, Task::Region(RegionChange::FailOver { .. }));
+        if !self.unmet.is_empty() && !self.unmet.iter().copied().any(gives_up) && !is_failover {
+            // One epoch could otherwise name two topologies.
+            let message = format!(
+                "after a rollback, the topology changes only when all nodes have run, because their copies may have a later one: start or remove {}",
+                NodeList(&self.unmet)
+            );
+            return Err(Outcome::because(Status::NotReady, message));
         }
         if let Task::Region(RegionChange::FailOver { region, .. }) = &self.task
             && let Some(node) = self.alive.iter().find(|it| present.is_in(**it, region))

@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use dunlin_membership::{Losses, impose, is_void};
 use dunlin_protocol::message::PeerRequest;
-use dunlin_protocol::{Change, Epoch, NodeId, Outcome, Status, Topology};
+use dunlin_protocol::{Change, Epoch, Moving, NodeId, Outcome, Status, Topology};
 
-use super::Reconfigurer;
+use super::{Reconfigurer, Task};
 use crate::core::context::Context;
 use crate::core::gossip::Strangers;
 use crate::core::job::JobContext;
@@ -38,6 +38,13 @@ impl Reconfigurer {
             format!("node {alive} is alive")
         };
         Some(Outcome::because(Status::PreconditionFailed, message))
+    }
+
+    /// Announces this node's salvage of these partitions, unless that waits already.
+    pub(crate) fn want_salvage(&mut self, partitions: Vec<Moving>, cx: &mut JobContext<'_, '_>) {
+        if !(self.wanted.iter()).any(|it| matches!(it.task, Task::Salvage(_))) {
+            self.want(Task::Salvage(partitions), None, cx);
+        }
     }
 
     /// Notes what this node has to save if these members are given up, or without any, the damage.

@@ -291,7 +291,7 @@ fn load_lives(disk: &dyn Disk, has_feed: bool) -> Result<Lives, ServeError> {
             if has_feed {
                 store_blob(disk, DROPPED, &[])?;
             }
-            return Ok(Lives::unstored());
+            return Ok(Lives::unstored(has_feed));
         }
         Ok(Some(bytes)) => Lives::decode(&bytes).map_err(|error| error.to_string()),
         Err(FileError::Damaged(damage)) => Err(damage.to_string()),
