@@ -9,6 +9,7 @@ mod outcome;
 mod put_stream;
 mod receipt;
 mod refusal;
+mod resending;
 mod session;
 mod settled;
 mod storing;

@@ -64,9 +64,9 @@ impl Engine {
             shortest.fetch_min(levels.bytes(level), Ordering::Relaxed);
         }
         self.pace_compactions(levels);
-        self.backlog
-            .piece_bytes
-            .store(self.longest_piece(levels), Ordering::Relaxed);
+        for (stored, bytes) in (self.backlog.piece_bytes.iter()).zip(self.longest_piece(levels)) {
+            stored.store(bytes, Ordering::Relaxed);
+        }
         let is_due = !changed.frozen.is_empty() || self.is_compaction_due(&changed);
         self.backlog.is_due.store(is_due, Ordering::Relaxed);
         self.backlog

@@ -153,7 +153,7 @@ fn check(shelf: &Shelf) {
         let mut wanted = Keyspace::new(chat.keyspace.id, "chat", chat.keyspace.assignment);
         settings()?.iter().for_each(|setting| wanted.set(setting));
         wanted.read_level = Level::All;
-        assert_eq!((chat.keyspace, chat.replicas), (wanted, 1));
+        assert_eq!((chat.keyspace, chat.replicas), (wanted, 3));
         assert_eq!(chat.keep_deleted, Some(2 * DAY));
         let record = client.in_keyspace("system").get(Tokens::KEY).await?;
         let restored = Tokens::from_bytes(&record.ok_or("there are no tokens")?.value)?;

@@ -235,7 +235,7 @@ fn the_salvage_of_a_sole_replica_is_recorded_as_a_loss() {
     replica.rot();
     let result = replica.salvage();
     replica.net.input(replica.node, result);
-    replica.assert_recovers();
+    assert!(replica.watch(30));
     let placement = replica.net.nodes[replica.node].placement();
     assert_eq!(placement.extension().expect("upgraded").losses.len(), 1);
 }

@@ -17,8 +17,8 @@ pub(crate) struct Backlog {
     pub(crate) is_inventory_stale: AtomicBool,
     /// The log position up to which tables cover all changes.
     pub(crate) covered: AtomicU64,
-    /// Bytes that a piece of a compaction may take on a full disk.
-    pub(crate) piece_bytes: AtomicU64,
+    /// Bytes that a compaction may take on a full disk, for its lower and its upper table.
+    pub(crate) piece_bytes: [AtomicU64; 2],
     /// The disk is full, and the reserve has little more than a flush and such a piece need.
     pub(crate) is_reserve_short: AtomicBool,
     /// Garbage is within its budget, so only cheap or urgent segments are collected.
@@ -56,7 +56,7 @@ impl Backlog {
             has_frozen: AtomicBool::new(false),
             is_inventory_stale: AtomicBool::new(false),
             covered: AtomicU64::new(covered),
-            piece_bytes: AtomicU64::new(0),
+            piece_bytes: Default::default(),
             is_reserve_short: AtomicBool::new(false),
             is_lazy: AtomicBool::new(false),
             is_paused: AtomicBool::new(false),

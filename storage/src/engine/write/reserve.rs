@@ -2,15 +2,15 @@
 //! disk.
 //!
 //! The [`Reserve`] is as long as a flush of everything in memory may write, with the digests, plus
-//! one piece of a compaction (`maintenance/compaction/incremental.rs`). If maintenance finds the
-//! disk full, it gets this space and tries again. When that piece of work has ended, successfully
-//! or not, the file is allocated anew. Until that succeeds, the disk counts as full for all writes
-//! that are not exempt.
+//! what an incremental compaction needs (`maintenance/compaction/incremental.rs`). If maintenance
+//! finds the disk full, it gets this space and tries again. When that piece of work has ended,
+//! successfully or not, the file is allocated anew. Until that succeeds, the disk counts as full
+//! for all writes that are not exempt.
 //!
 //! When idle, little is in memory, and the file is short. It covers what is in memory, what may be
 //! written before the writer thread allocates more space, deletes that fill half of the log's own
-//! reserve, and one piece of a compaction. It does not cover the digests then: they take the space
-//! of the old ones, which a flush on a full disk removes first.
+//! reserve, and such a compaction. It does not cover the digests then: they take the space of the
+//! old ones, which a flush on a full disk removes first.
 //!
 //! A tombstone takes space before it frees any. For a value in a table, it frees space only when
 //! compactions have brought the two together, and that of an absent key never does. So while the
@@ -33,8 +33,7 @@ impl Engine {
         let grain = if is_idle { step / 16 } else { step };
         // A new segment and the manifest need space in any case: no old segment is removed without
         // them.
-        let piece = self.backlog.piece_bytes.load(Ordering::Relaxed);
-        let piece = piece.max(step + grain);
+        let piece = self.compaction_bytes().max(step + grain);
         // What is appended before the writer thread looks again has to be flushed, too.
         let unflushed = self.memtable.unflushed_bytes();
         let flush = if is_idle {
@@ -55,9 +54,16 @@ impl Engine {
         reserve.resize(&*self.disk, len, slack, step)
     }
 
+    /// Bytes that an incremental compaction needs, also for the table of the next flush.
+    fn compaction_bytes(&self) -> u64 {
+        let [lower, upper] = &self.backlog.piece_bytes;
+        let next = (self.memtable.unflushed_bytes()).min(self.options.memtable_bytes);
+        lower.load(Ordering::Relaxed) + upper.load(Ordering::Relaxed).max(next)
+    }
+
     /// Notes whether the reserve has become short.
     pub(crate) fn note_reserve(&self, reserve: &Reserve, is_disk_full: bool) {
-        let needed = self.backlog.piece_bytes.load(Ordering::Relaxed)
+        let needed = self.compaction_bytes()
             + self.memtable.unflushed_bytes()
             + self.options.disk_reserve_bytes / 2;
         let is_short = is_disk_full && reserve.bytes() < needed;

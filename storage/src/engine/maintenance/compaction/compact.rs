@@ -212,12 +212,12 @@ impl Engine {
 
     /// Roughly the space that an incremental compaction needs: one table of the lower level, and
     /// all of the descending table, which stays until its last piece is merged.
-    pub(crate) fn longest_piece(&self, levels: &Levels) -> u64 {
+    pub(crate) fn longest_piece(&self, levels: &Levels) -> [u64; 2] {
         let new = self.options.merged_table_bytes(levels.total_bytes());
         let len = |table: &Arc<Table>| table.meta().file_len;
         let lower = levels.0.iter().skip(1).flat_map(|tables| tables.iter());
         let lower = lower.map(len).max().map_or(0, |longest| longest.max(new));
-        lower + levels.level(0).iter().map(len).fold(new, u64::max)
+        [lower, levels.level(0).iter().map(len).fold(new, u64::max)]
     }
 
     /// Returns the level whose tables have to be merged into the next one, if any.
