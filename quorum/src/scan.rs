@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use dunlin_protocol::message::{PageEntry, ReplicaPage};
+use dunlin_protocol::message::{EntryView, PageEntry, ReplicaPage};
 use dunlin_protocol::register::{ReadJudgement, RecordView, View, Want, combine, judge_read};
 use dunlin_protocol::{Ballot, Failure, Key, Millis, PartitionId, RecordHead, Status, Tick, Times};
 
@@ -334,9 +334,13 @@ pub(crate) fn judge(
     if listing == Listing::KeysToDelete
         && let Some(head) = unfinished_delete(target, wall, views)
     {
-        let version = head.stamp;
+        let (version, expires_at) = (head.stamp, EntryView::DELETED);
         let record = RecordView {
-            head: RecordHead { version, ..head },
+            head: RecordHead {
+                version,
+                expires_at,
+                ..head
+            },
             lineage: None,
             content: None,
         };
@@ -384,8 +388,8 @@ pub(crate) fn judge(
     })
 }
 
-/// Returns the newest record if it is a tombstone that too few replicas hold for the level. The
-/// loss of those replicas could bring the value back.
+/// Returns the newest record if it is a tombstone or has expired, and too few replicas hold it for
+/// the level. The loss of those replicas could bring a value back.
 fn unfinished_delete(target: &Target, wall: Millis, views: &[(usize, View)]) -> Option<RecordHead> {
     let newest = combine(views, &target.quorums).current.find(views).head;
     // No earlier put is in flight then, and a replica without the tombstone may have collected it.
@@ -395,7 +399,8 @@ fn unfinished_delete(target: &Target, wall: Millis, views: &[(usize, View)]) -> 
         !own.is_live(wall) && (own.stamp >= newest.stamp || own.expires_at.is_some() || is_old)
     };
     let done = views.iter().filter(is_done).map(|(replica, _)| *replica);
-    (newest.tombstone && !newest.is_stub() && !target.is_met(done.collect())).then_some(newest)
+    let has_ended = !newest.is_live(wall) && !newest.stamp.is_zero();
+    (has_ended && !target.is_met(done.collect())).then_some(newest)
 }
 
 impl ScanItem {

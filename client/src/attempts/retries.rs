@@ -81,7 +81,7 @@ impl Retries {
     }
 
     /// Returns the error with which the request ends after this last one.
-    pub(crate) fn conclude(&mut self, last: Error) -> Error {
+    fn conclude(&mut self, last: Error) -> Error {
         let doubt = self.doubt.take().filter(|_| !last.is_indefinite());
         doubt.map_or(last, |it| *it)
     }

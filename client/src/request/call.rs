@@ -1,5 +1,6 @@
 //! `Call`: takes one request to the keyspace that has its name.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use dunlin_protocol::phrase::SUPERSEDED;
@@ -137,7 +138,7 @@ impl Call<'_> {
     async fn send(
         self,
         keyspace: KeyspaceId,
-        topology: &Topology,
+        topology: &Arc<Topology>,
         timeout: Duration,
         first: Option<Box<FirstAttempt>>,
     ) -> Ended {
@@ -153,6 +154,7 @@ impl Call<'_> {
             // Before version 5, a default TTL is not marked. The first attempt may have come from a
             // client that already marks it, and then matches the write without a TTL.
             if ttl == 0 || ended.outcome.status != Status::OpIdReused {
+                self.draft.note_end(keyspace, topology, &ended);
                 return ended;
             }
             (ttl, timeout) = (0, self.left());

@@ -56,6 +56,9 @@ pub use update::{Update, Updated};
 pub use write::{Write, Written};
 pub use write_id::WriteId;
 
+const RESEND_REVIVES: &str = "In a merging keyspace, a resend can undo a delete since, unless you \
+                              chose the id of the first attempt too";
+
 /// The future of a request.
 pub type ResponseFuture<T> = Pin<Box<dyn Future<Output = Result<T, Error>> + Send>>;
 
@@ -87,6 +90,8 @@ struct Draft {
     may_batch: bool,
     /// What a batch has done for the request. Only one clone continues that.
     first: Option<Arc<Mutex<Option<Box<FirstAttempt>>>>>,
+    /// Whether `first` also gets an attempt that has timed out.
+    is_resumable: bool,
 }
 
 /// How an operation ended, and all that an error has to say about it.
@@ -114,6 +119,7 @@ impl Draft {
             seen_version: None,
             wants_current: false,
             first: None,
+            is_resumable: false,
             may_batch: true,
         };
         draft.key = draft.take(key);
@@ -194,7 +200,16 @@ impl Draft {
             wants_current: self.wants_current,
             deadline: end_of(self.timeout),
         };
-        let (keyspace, ended) = call.run().await?;
+        let (keyspace, mut ended) = call.run().await?;
+        if op_id.is_zero()
+            && ended.outcome.status == Status::Timeout
+            && self.client.is_merging(keyspace)
+        {
+            // As the application's id, it would get another stamp.
+            let message = &mut ended.outcome.message;
+            message.push_str(if message.is_empty() { "" } else { ". " });
+            message.push_str(RESEND_REVIVES);
+        }
         let Ended {
             outcome,
             op_id,

@@ -13,7 +13,7 @@ use crate::attempts::retries::Retries;
 use crate::client::Client;
 use crate::error::Error;
 use crate::request::{Batched, Started, Write, Written};
-use crate::scan::{Pages, Purpose, Scan};
+use crate::scan::{Pages, Scan};
 use crate::value::IntoBytes;
 use crate::value::found::Entry;
 use crate::{Boxed, boxed};
@@ -53,7 +53,7 @@ pub struct DeleteError {
 
 /// Lets a front end show the progress of a deletion, and steer it.
 pub trait DeleteHooks {
-    /// Receives each page before it is deleted, and may remove keys from it.
+    /// Receives the live keys of each page before they are deleted, and may remove some.
     fn listed(&mut self, _keys: &mut Vec<Key>) {}
 
     /// Receives each key whose delete has ended.
@@ -196,8 +196,7 @@ impl DeletePrefix {
 
     fn scan(&self) -> Result<Scan, Error> {
         let scan = self.deletion.client.scan().prefix(self.prefix.clone()?);
-        let mut scan = scan.consistency(self.deletion.consistency);
-        scan.pages.purpose = Purpose::Delete;
+        let scan = scan.consistency(self.deletion.consistency).before_deletes();
         Ok(scan.keys_only().page_size(PAGE))
     }
 }
@@ -255,9 +254,15 @@ impl Deletion {
         if self.client.has_seen_versions() {
             self.versions = page.iter().map(|it| (it.key.clone(), it.version)).collect();
         }
-        let mut keys = page.into_iter().map(|it| it.key).collect();
-        hooks.listed(&mut keys);
-        keys
+        let live = page.iter().filter(|it| !it.is_deleted());
+        let mut wanted = live.map(|it| it.key.clone()).collect();
+        hooks.listed(&mut wanted);
+        let mut wanted = wanted.into_iter().peekable();
+        let is_wanted = |it: &Entry| it.is_deleted() || wanted.next_if_eq(&it.key).is_some();
+        page.into_iter()
+            .filter(is_wanted)
+            .map(|it| it.key)
+            .collect()
     }
 
     /// Deletes one sorted page at a time, and advances the cursor. Returns the scan's error.
@@ -315,27 +320,26 @@ impl Deletion {
             let left = self
                 .deadline
                 .map(|it| it.saturating_duration_since(Instant::now()));
-            let writes = Vec::from_iter(
-                part.iter()
-                    .map(|key| left.into_iter().fold(self.write(key), Write::timeout)),
-            );
+            let writes = Vec::from_iter(part.iter().map(|key| self.write(key)));
+            let in_time = |write: &Write| left.into_iter().fold(write.clone(), Write::timeout);
+            let started = Client::start_batch(writes.iter().map(in_time).collect()).await;
             let mut singles = Vec::new();
-            for (at, batched) in (first..).zip(Client::start_batch(writes).await) {
+            for ((at, write), batched) in (first..).zip(writes).zip(started) {
                 match batched {
                     Started::Settled(Batched::Done(Ok(_))) => {
                         hooks.ended(&keys[at], None);
                         self.report.deleted += 1;
                     }
-                    Started::Settled(Batched::Single(_)) => singles.push((at, batched)),
-                    _ => self.spawn(&keys[at], batched),
+                    Started::Settled(Batched::Single(_)) => singles.push((at, write, batched)),
+                    _ => self.spawn(&keys[at], write, batched),
                 }
             }
-            for (at, batched) in singles {
+            for (at, write, batched) in singles {
                 self.drain_to(window - 1, hooks).await;
                 if self.must_stop(hooks) {
                     return at;
                 }
-                self.spawn(&keys[at], batched);
+                self.spawn(&keys[at], write, batched);
             }
         }
         keys.len()
@@ -351,11 +355,12 @@ impl Deletion {
         let seen = self.versions.get(key).copied().into_iter();
         seen.fold(write, Write::seen_version)
             .consistency(self.consistency)
+            .resumable()
     }
 
     /// Continues a delete that its batch has not completed.
-    fn spawn(&mut self, key: &Key, batched: Started) {
-        let (key, deleting) = (key.clone(), delete(self.write(key), batched, self.deadline));
+    fn spawn(&mut self, key: &Key, write: Write, batched: Started) {
+        let (key, deleting) = (key.clone(), delete(write, batched, self.deadline));
         self.in_flight.spawn(boxed(async { (key, deleting.await) }));
     }
 

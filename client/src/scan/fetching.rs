@@ -168,8 +168,10 @@ impl Pages {
                 ..self.request.clone()
             };
             let repeats_deletes = self.purpose == Purpose::Delete
+                && request.keys_only
                 && self.client.cluster_version() >= Version::PLAIN_WRITES
-                && self.client.exceeds_quorum(keyspace, self.consistency);
+                // A local read writes no tombstone back.
+                && (consistency == Consistency::LocalQuorum || self.client.exceeds_quorum(keyspace, self.consistency));
             let observer = core.options().observer.as_deref();
             let number = observer.map_or(0, |observer| observer.page_began(&request));
             let request = match (self.kind, consistency.regional()) {

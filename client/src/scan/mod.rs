@@ -219,6 +219,14 @@ impl Scan {
         self
     }
 
+    /// Like [`before_writes`](Self::before_writes), for deletes. A scan of keys
+    /// alone may also list those whose [delete](Entry::is_deleted) has not reached the level.
+    #[doc(hidden)]
+    pub fn before_deletes(mut self) -> Self {
+        self.pages.purpose = Purpose::Delete;
+        self
+    }
+
     /// Returns only keys with this prefix.
     pub fn prefix(mut self, prefix: impl IntoBytes) -> Self {
         self.pages.request.prefix = self.take(prefix);

@@ -82,6 +82,12 @@ impl Found {
 }
 
 impl Entry {
+    /// Whether the key has no value, and is listed only so that its delete is repeated.
+    #[doc(hidden)]
+    pub fn is_deleted(&self) -> bool {
+        self.expires_at == dunlin_protocol::message::EntryView::DELETED
+    }
+
     /// Returns whether the scan brought the value. It leaves out values that are stored in chunks,
     /// and all of them after [`Scan::keys_only`](crate::Scan::keys_only).
     pub fn has_value(&self) -> bool {

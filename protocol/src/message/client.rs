@@ -77,6 +77,11 @@ pub struct EntryView {
     pub content: Option<Content>,
 }
 
+impl EntryView {
+    /// The expiry time of a key that [`ClientRequest::ScanToDelete`] lists without a value.
+    pub const DELETED: Millis = Millis(1);
+}
+
 /// A page of live keys. It may be empty although more keys follow.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct ScanPage {

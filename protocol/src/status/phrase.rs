@@ -39,5 +39,7 @@ pub const SECOND_BOOTSTRAP: &str = "a second bootstrap";
 pub const REWRITE_VALUES: &str = "store again or delete";
 /// Advice for a node that blocks a recovery.
 pub const STOP_NODE: &str = "or stop it";
+/// Begins the reason why the topology cannot change after a rollback.
+pub const AWAITS_COPIES: &str = "after a rollback, the topology waits for";
 /// Follows the ids of running nodes that the topology lacks.
 pub const STRANGERS: &str = "running, and missing from this topology";

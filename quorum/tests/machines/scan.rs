@@ -394,4 +394,10 @@ fn a_listing_for_deletes_has_tombstones_that_are_on_too_few_replicas() {
     assert_eq!(listed("all", deleted(1)), 1, "a put may be in flight");
     assert_eq!(listed("all", deleted(2)), 0);
     assert_eq!(listed("quorum", plain(1)), 0);
+    let mut scan = listing(2, "all", 9, None, Listing::KeysToDelete);
+    let held = [expired(2, Ballot::ZERO), plain(1)].map(|it| Some(vec![("a", it)]));
+    let ScanEnding::Page { items, .. } = run(&mut scan, &held) else {
+        panic!("both have answered");
+    };
+    assert!(matches!(items[..], [ScanItem::Settled { .. }]));
 }

@@ -466,3 +466,29 @@ fn a_client_learns_that_its_region_has_nodes_again() {
         Ok(())
     });
 }
+
+#[test]
+fn a_write_that_only_its_home_has_is_not_settled_at_a_higher_level() {
+    let regions = ["eu-west-1", "us-west-1"];
+    Cluster::new(2)
+        .regions(regions)
+        .steady()
+        .seeds(0..1)
+        .run(async |net| {
+            let client = net.client_in(regions[0]).await?;
+            let homed = RegionSettings::default().serial(Serial::Home(regions[0].to_owned()));
+            let homed = homed.replicas_in(regions[0], 1).replicas_in(regions[1], 1);
+            let settings = KeyspaceSettings::default().regions(homed);
+            client.create_keyspace_with("homed", &settings).await?;
+            net.sleep(Duration::from_secs(5)).await;
+            net.cut_off(regions[1]);
+            let put = client.in_keyspace("homed").put("k", "1");
+            let put = put.consistency(Level::All).timeout(Duration::from_secs(1));
+            let settled = put.settle().await;
+            assert!(
+                matches!(settled, dunlin_client::Settled::Unknowable(_)),
+                "{settled:?}"
+            );
+            Ok(())
+        });
+}

@@ -239,6 +239,10 @@ fn bulk_work_does_not_repeat_a_write_in_doubt_over_a_later_one() {
         done?;
         net.sleep(Duration::from_secs(5)).await;
         assert_eq!(other.get("job").text().await?.as_deref(), Some("done"));
+        // The key is still plain, so a minority can write it.
+        (2..=3).for_each(|node| net.crash(node));
+        net.sleep(Duration::from_secs(10)).await;
+        other.put("job", "alone").consistency(Level::One).await?;
         Ok(())
     });
 }

@@ -183,48 +183,63 @@ fn a_node_that_joined_after_a_snapshot_does_not_undo_the_rollback() {
     });
 }
 
+/// Rolls back to copies of which that of node 3 has the keyspace `late`, and starts the others.
+async fn roll_back_to_staggered_copies(net: &Net) -> Result<Client> {
+    let client = net.client().await?;
+    client.create_keyspace("early", &[]).await?;
+    net.sleep(3 * SECOND).await;
+    let mut snapshots = vec![(1, net.files(1)), (2, net.files(2))];
+    client.create_keyspace("late", &[]).await?;
+    net.sleep(3 * SECOND).await;
+    snapshots.push((3, net.files(3)));
+    (1..=3).for_each(|node| net.crash(node));
+    net.sleep(SECOND).await;
+    for (node, mut files) in snapshots {
+        files.retain(|(name, _)| name != "LIVES");
+        net.replace_files(node, &files);
+    }
+    (1..=2).for_each(|node| net.restart(node));
+    net.sleep(8 * SECOND).await;
+    // A restart does not end the wait.
+    net.crash(1);
+    net.sleep(SECOND).await;
+    net.restart(1);
+    net.sleep(8 * SECOND).await;
+    let client = net.client_with(|it| it.contact_points.truncate(1)).await?;
+    client.put("key", 1).await?;
+    let refused = client.create_keyspace("fresh", &[]).await;
+    let refused = refused.expect_err("it waits").to_string();
+    assert!(refused.contains("waits for node 3"), "{refused}");
+    Ok(client)
+}
+
 #[test]
 fn copies_from_different_moments_never_give_one_epoch_two_topologies() {
     cluster().run(async |net| {
-        let client = net.client().await?;
-        client.create_keyspace("early", &[]).await?;
-        net.sleep(3 * SECOND).await;
-        let mut snapshots = vec![(1, net.files(1)), (2, net.files(2))];
-        client.create_keyspace("late", &[]).await?;
-        net.sleep(3 * SECOND).await;
-        snapshots.push((3, net.files(3)));
-        (1..=3).for_each(|node| net.crash(node));
-        net.sleep(SECOND).await;
-        for (node, mut files) in snapshots {
-            files.retain(|(name, _)| name != "LIVES");
-            net.replace_files(node, &files);
-        }
-        (1..=2).for_each(|node| net.restart(node));
-        net.sleep(8 * SECOND).await;
-        // A restart does not end the wait.
-        net.crash(1);
-        net.sleep(SECOND).await;
-        net.restart(1);
-        net.sleep(8 * SECOND).await;
-        let client = net.client_with(|it| it.contact_points.truncate(1)).await?;
-        client.put("key", 1).await?;
-        let refused = client
-            .create_keyspace("fresh", &[])
-            .await
-            .expect_err("it waits");
-        assert!(
-            refused.to_string().contains("start or remove node 3"),
-            "{refused}"
-        );
+        let client = roll_back_to_staggered_copies(&net).await?;
         net.restart(3);
         net.sleep(3 * SECOND).await;
         client.create_keyspace("fresh", &[]).await?;
         let topology = client.refresh_topology().await?;
-        assert!(
-            ["late", "fresh"]
-                .iter()
-                .all(|it| topology.keyspace_named(it).is_some())
-        );
+        let exists = |name: &&str| topology.keyspace_named(name).is_some();
+        assert!(["late", "fresh"].iter().all(exists));
+        Ok(())
+    });
+}
+
+#[test]
+fn a_later_copy_does_not_undo_the_recovery_that_gave_it_up() {
+    cluster().run(async |net| {
+        let client = roll_back_to_staggered_copies(&net).await?;
+        let damage = assess(&client).await?;
+        assert!(damage.is_awaiting);
+        recovery::accept_loss(&client, &damage).await?;
+        client.create_keyspace("fresh", &[]).await?;
+        net.restart(3);
+        net.sleep(10 * SECOND).await;
+        let topology = client.refresh_topology().await?;
+        assert!(topology.keyspace_named("late").is_none());
+        client.in_keyspace("fresh").put("key", 2).await?;
         Ok(())
     });
 }

@@ -150,3 +150,21 @@ fn readers_that_exhaust_a_request_quota_cost_no_holder_its_lock() {
         Ok(())
     });
 }
+
+#[test]
+fn the_keys_of_a_lost_region_count_once_towards_a_quota() {
+    let cluster = cluster().regions(["eu-west-1", "us-west-1", "us-west-1"]);
+    cluster.time_limit(300 * SECOND).run(async |net| {
+        let client = net.client_in("eu-west-1").await?;
+        let client = tenant(&net, &client, "a", &[Setting::MaxKeys(100)]).await?;
+        for key in 0..80 {
+            let put = client.put(format!("{key}"), "1");
+            put.consistency(dunlin_client::Level::All).await?;
+        }
+        net.sleep(5 * SECOND).await;
+        net.lose_region("us-west-1").await;
+        net.sleep(10 * SECOND).await;
+        client.put("new", "1").await?;
+        Ok(())
+    });
+}

@@ -138,3 +138,38 @@ fn a_discard_frees_it_although_level_0_has_a_long_table() {
     assert_eq!(small.0.discarded(), []);
     assert!(small.fill(20_000, |n| expiring(n, 400, 0)) > 100);
 }
+
+#[test]
+fn promises_of_absent_keys_leave_space_for_what_frees_it() {
+    let small = Small::new(3 << 20);
+    let first = small.fill(1, |n| expiring(n, 16 << 10, 5000));
+    let is_promised = |n: &u64| {
+        small.maintain(usize::MAX);
+        let (name, ballot) = (format!("{n:0300}"), crate::support::stamp(*n));
+        let promise = dunlin_protocol::register::Change::Promise { ballot };
+        crate::support::change(&small.0, key(1, name.as_bytes()), promise, None).is_ok()
+    };
+    assert!((1..).take_while(is_promised).count() > 0, "some are taken");
+    small.expire();
+    assert_eq!(small.values(), 0, "of {first}");
+    let second = small.fill(first + 1, |n| expiring(n, 16 << 10, 0));
+    assert!(second * 2 > first, "{first}, then {second}");
+}
+
+#[test]
+fn deletes_free_it_although_each_segment_keeps_most_of_its_values() {
+    let disk = MemoryDisk::new();
+    disk.set_capacity(Some(48 << 20));
+    let options = Options {
+        segment_bytes: 8 << 20,
+        ..MEDIUM
+    };
+    let small = Small(Engine::open(Arc::new(disk), options).expect("opens").0);
+    let first = small.fill(1, |n| expiring(n, 60 << 10, 0));
+    for n in (1..=first).step_by(3) {
+        assert!(small.store(n, &tombstone(first + n)));
+    }
+    (0..20).for_each(|_| small.maintain(usize::MAX));
+    let second = small.fill(2 * first + 1, |n| expiring(n, 60 << 10, 0));
+    assert!(second * 6 > first, "{first}, then {second}");
+}

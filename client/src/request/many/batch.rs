@@ -1,6 +1,6 @@
 //! Sends plain requests as batches, and hands back the requests that have to be sent singly.
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -266,7 +266,7 @@ impl Draft {
 
     fn continue_after(&mut self, attempt: Option<Attempted>) {
         if let Some(Attempted::Open(first, left)) = attempt {
-            self.first = first.map(|it| Arc::new(Mutex::new(Some(it))));
+            self.put_first(first);
             self.timeout = left;
             self.may_batch = false;
             // The batch was paced.

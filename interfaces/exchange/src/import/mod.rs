@@ -104,8 +104,8 @@ struct Pending {
     row: Row,
     /// The earlier rows of its key that it supersedes, in order. They are needed if it is left out.
     superseded: Vec<Pending>,
-    /// Why its write in a batch may have been applied.
-    doubt: Option<Box<Error>>,
+    /// Its write in a batch, if that has failed.
+    failed: Option<Box<store::Failed>>,
     _permit: OwnedSemaphorePermit,
 }
 
@@ -230,7 +230,7 @@ impl<F: FnMut(Event)> Import<F> {
             line,
             row,
             superseded: Vec::new(),
-            doubt: None,
+            failed: None,
             _permit: permit,
         };
         if !pending.row.is_whole() {
@@ -278,8 +278,8 @@ impl<F: FnMut(Event)> Import<F> {
     fn send_single(&mut self, mut pending: Pending) {
         let store = self.store.clone();
         self.writes.spawn(boxed(async move {
-            let stored = match pending.doubt.take() {
-                Some(doubt) => Box::pin(store.resolve(&pending.row, *doubt)).await,
+            let stored = match pending.failed.take() {
+                Some(failed) => Box::pin(store.resume(&pending.row, failed)).await,
                 None => store.whole(&pending.row).await,
             };
             vec![(pending, Some(stored))]
@@ -294,9 +294,9 @@ impl<F: FnMut(Event)> Import<F> {
         self.writes.spawn(boxed(async move {
             let plain = rows.iter().map(|it| &it.row).collect();
             let results = store.batch(plain).await;
-            let ended = rows.into_iter().zip(results).map(|(mut pending, result)| {
-                let stored = result.is_ok().then_some(Ok(Stored::Yes));
-                pending.doubt = result.err().filter(Error::is_indefinite).map(Box::new);
+            let ended = rows.into_iter().zip(results).map(|(mut pending, failed)| {
+                let stored = failed.is_none().then_some(Ok(Stored::Yes));
+                pending.failed = failed;
                 (pending, stored)
             });
             ended.collect()

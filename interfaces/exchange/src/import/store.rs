@@ -26,6 +26,9 @@ pub(super) struct Store {
     successes: Arc<AtomicU64>,
 }
 
+/// A write of a batch, with its error.
+pub(super) type Failed = (Write, Error);
+
 pub(super) enum Stored {
     Yes,
     Expired,
@@ -68,24 +71,25 @@ impl Store {
             && !Client::may_be_lock(row.key.as_bytes())
     }
 
-    /// Sends plain rows in batches. A row that fails needs [`whole`](Self::whole), which retries
+    /// Sends plain rows in batches. A row that fails needs [`resume`](Self::resume), which retries
     /// and explains.
-    pub(super) async fn batch(&self, rows: Vec<&Row>) -> Vec<Result<Written, Error>> {
-        let writes = Vec::from_iter(rows.into_iter().map(|row| self.plain_put(row)));
-        let results = self.client.write_many(writes).await;
+    pub(super) async fn batch(&self, rows: Vec<&Row>) -> Vec<Option<Box<Failed>>> {
+        let put = |row: &Row| {
+            let put = self.writer(row).put(row.key.to_bytes(), row.value.clone());
+            self.complete(put, row).resumable()
+        };
+        let writes = Vec::from_iter(rows.into_iter().map(put));
+        let results = self.client.write_many(writes.clone()).await;
         let count = results.iter().flatten().count();
         self.successes.fetch_add(count as u64, Ordering::Relaxed);
-        results
+        let failed = |(write, result): (_, Result<_, _>)| Some(Box::new((write, result.err()?)));
+        writes.into_iter().zip(results).map(failed).collect()
     }
 
-    fn plain_put(&self, row: &Row) -> Write {
-        let put = self.writer(row).put(row.key.to_bytes(), row.value.clone());
-        self.complete(put, row)
-    }
-
-    /// Stores a row that its batch has left in doubt.
-    pub(super) async fn resolve(&self, row: &Row, doubt: Error) -> Result<Stored, Error> {
-        match Retries::resolve(&self.plain_put(row), Err(doubt)).await {
+    /// Stores a row that has failed in its batch.
+    pub(super) async fn resume(&self, row: &Row, failed: Box<Failed>) -> Result<Stored, Error> {
+        let (write, error) = *failed;
+        match Retries::resolve(&write, Err(error)).await {
             Err(error) if !error.is_indefinite() => self.whole(row).await,
             ended => ended.map(|_| Stored::Yes),
         }
@@ -268,6 +272,7 @@ impl Store {
 }
 
 async fn send(write: Write) -> Result<Written, Error> {
+    let write = write.resumable();
     Box::pin(Retries::resolve(&write, write.clone().await)).await
 }
 

@@ -173,7 +173,7 @@ pub(super) async fn list(
     let mut scan = bounds.narrow(all).consistency(level);
     match request.headers().get(FOR_DELETE).map(HeaderValue::as_bytes) {
         None | Some(b"false") => {}
-        Some(b"true") => scan = scan.before_writes(),
+        Some(b"true") => scan = scan.before_deletes(),
         Some(_) => return Err(Problem::invalid("Dunlin-For-Delete is `true` or `false`")),
     }
     let mut scan = match order {

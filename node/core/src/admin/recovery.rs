@@ -40,6 +40,8 @@ pub struct Damage {
     pub(super) unaware: Vec<NodeId>,
     /// The members that are down.
     pub gone: BTreeSet<NodeId>,
+    /// Whether the topology waits for them after a rollback.
+    pub is_awaiting: bool,
     /// The members with damaged replicas, and what they say of them.
     pub damaged: BTreeMap<NodeId, String>,
     /// The keys whose last write may take effect although it was refused.
@@ -137,6 +139,11 @@ async fn look(client: &Client, statuses: &Statuses) -> Result<Damage, AdminError
     });
     Ok(Damage {
         unaware: unaware.map(|status| status.node).collect(),
+        is_awaiting: !gone.is_empty()
+            && statuses.answering().any(|it| {
+                it.reason
+                    .starts_with(dunlin_protocol::phrase::AWAITS_COPIES)
+            }),
         damaged: damaged.collect(),
         undecided: Undecided::default(),
         survivors: (statuses.answering().map(|status| status.node))

@@ -162,8 +162,9 @@ async fn confirm(
 ) -> Result<Option<Vec<u64>>, Failure> {
     let deletion = client.delete_prefix(prefix.to_vec()).consistency(level);
     let mut pages = deletion.keys()?;
-    let (mut found, mut locks) = (Vec::new(), 0);
-    while let Some(entries) = pages.next_with_retries().await? {
+    let (mut found, mut locks, mut unfinished) = (Vec::new(), 0, 0);
+    while let Some(mut entries) = pages.next_with_retries().await? {
+        unfinished += entries.extract_if(.., |it| it.is_deleted()).count();
         for some in entries.chunks(IN_FLIGHT) {
             let mut reads = JoinSet::new();
             for entry in some {
@@ -182,7 +183,8 @@ async fn confirm(
     found.sort_unstable();
     let count = found.len() as u64;
     if count == 0 {
-        return Ok(None);
+        // Repeating deletes needs no question.
+        return Ok((unfinished > 0).then_some(found));
     }
     let (keyspace, prefix) = (client.keyspace(), prefix.escape_ascii());
     let begin = if count == 1 { "begins" } else { "begin" };

@@ -239,6 +239,15 @@ struct Counted(File, Arc<AtomicU64>);
 impl Read for Counted {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let len = self.0.read(buffer)?;
+        if len == 0 && !self.0.metadata()?.is_file() {
+            // Ctrl-C also ends the writer of a pipe. It must stop the import before a truncated
+            // row is stored.
+            #[expect(
+                clippy::disallowed_methods,
+                reason = "no event says that no signal comes"
+            )]
+            std::thread::sleep(std::time::Duration::from_millis(50));
+        }
         self.1.fetch_add(len as u64, Ordering::Relaxed);
         Ok(len)
     }
@@ -369,8 +378,8 @@ pub(crate) async fn run(common: &Common, task: Import, output: &mut Output) -> R
             let imported = import(client, &task.storing, items, |event| report.note(event));
             tokio::select! {
                 biased;
-                imported = imported => imported.map(drop).map_err(|error| stopped(&name, error)),
                 () = common.interrupted() => Err(Failure::local("interrupted")),
+                imported = imported => imported.map(drop).map_err(|error| stopped(&name, error)),
             }
         });
         Box::pin(stored).await

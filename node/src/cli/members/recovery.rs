@@ -52,7 +52,7 @@ pub(crate) async fn recover(
         let is_there = |node| !found.gone.contains(&node);
         let losses = Losses::with_only(&found.topology, is_there);
         let obstacles = Obstacles::of(&found.topology, is_there);
-        if losses.are_none() && obstacles.shortages.is_empty() && obstacles.drops.is_empty() && found.damaged.is_empty() {
+        if losses.are_none() && obstacles.shortages.is_empty() && obstacles.drops.is_empty() && found.damaged.is_empty() && !found.is_awaiting {
             let mut line = "every partition has a majority: nothing has to be recovered".to_owned();
             if !found.gone.is_empty() {
                 let down = NodeList(&found.gone);

@@ -19,6 +19,8 @@ pub(crate) struct Backlog {
     pub(crate) covered: AtomicU64,
     /// Bytes that a compaction may take on a full disk, for its lower and its upper table.
     pub(crate) piece_bytes: [AtomicU64; 2],
+    /// Bytes that the collection of one segment may copy before it frees any.
+    pub(crate) victim_bytes: AtomicU64,
     /// The disk is full, and the reserve has little more than a flush and such a piece need.
     pub(crate) is_reserve_short: AtomicBool,
     /// Garbage is within its budget, so only cheap or urgent segments are collected.
@@ -57,6 +59,7 @@ impl Backlog {
             is_inventory_stale: AtomicBool::new(false),
             covered: AtomicU64::new(covered),
             piece_bytes: Default::default(),
+            victim_bytes: AtomicU64::new(0),
             is_reserve_short: AtomicBool::new(false),
             is_lazy: AtomicBool::new(false),
             is_paused: AtomicBool::new(false),

@@ -33,7 +33,7 @@ impl Engine {
         let grain = if is_idle { step / 16 } else { step };
         // A new segment and the manifest need space in any case: no old segment is removed without
         // them.
-        let piece = self.compaction_bytes().max(step + grain);
+        let piece = self.step_bytes().max(step + grain);
         // What is appended before the writer thread looks again has to be flushed, too.
         let unflushed = self.memtable.unflushed_bytes();
         let flush = if is_idle {
@@ -54,16 +54,20 @@ impl Engine {
         reserve.resize(&*self.disk, len, slack, step)
     }
 
-    /// Bytes that an incremental compaction needs, also for the table of the next flush.
-    fn compaction_bytes(&self) -> u64 {
+    /// Bytes that the collection of a segment needs, or an incremental compaction, also for the
+    /// table of the next flush.
+    fn step_bytes(&self) -> u64 {
         let [lower, upper] = &self.backlog.piece_bytes;
         let next = (self.memtable.unflushed_bytes()).min(self.options.memtable_bytes);
-        lower.load(Ordering::Relaxed) + upper.load(Ordering::Relaxed).max(next)
+        let compaction = lower.load(Ordering::Relaxed) + upper.load(Ordering::Relaxed).max(next);
+        // After a flush, the log first takes back what deletes have used of its own reserve.
+        let log = (self.options.disk_reserve_bytes / 2).min(compaction / 2);
+        compaction.max(self.backlog.victim_bytes.load(Ordering::Relaxed)) + log
     }
 
     /// Notes whether the reserve has become short.
     pub(crate) fn note_reserve(&self, reserve: &Reserve, is_disk_full: bool) {
-        let needed = self.compaction_bytes()
+        let needed = self.step_bytes()
             + self.memtable.unflushed_bytes()
             + self.options.disk_reserve_bytes / 2;
         let is_short = is_disk_full && reserve.bytes() < needed;

@@ -43,6 +43,7 @@ fn damage(old: &[u64], new: &[u64]) -> Damage {
         is_old_release: false,
         unaware: Vec::new(),
         gone: ids(&[4, 5, 6]),
+        is_awaiting: false,
         damaged: Default::default(),
         undecided: Default::default(),
         survivors: ids(&[1, 2, 3]),

@@ -4,6 +4,7 @@ use dunlin_protocol::message::PeerRequest;
 use dunlin_protocol::{Millis, NodeId, Now, Version};
 
 use super::{FANOUT, Gossip};
+use crate::core::dispatch::RequestId;
 use crate::core::outbox::Outbox;
 
 impl Gossip {
@@ -53,6 +54,13 @@ impl Gossip {
         }
     }
 
+    /// Asks a peer that has pinged for its time, which may just have leapt ahead.
+    pub(crate) fn hear_ping(&mut self, from: NodeId, now: Now, out: &mut dyn Outbox) {
+        if self.timekeeper.may_lag() {
+            self.polls.send(from, &PeerRequest::Time, now.tick, out);
+        }
+    }
+
     /// Records how far a peer has reserved its clock.
     pub(crate) fn hear_mark(&mut self, from: NodeId, mark: Millis) {
         self.lives.raise(from, mark);
@@ -62,6 +70,11 @@ impl Gossip {
     /// Carries out what the timekeeper wants done.
     pub(crate) fn serve_timekeeper(&mut self, now: Now, out: &mut dyn Outbox) {
         self.lives.set_clock(self.timekeeper.note());
+        if std::mem::take(&mut self.timekeeper.has_leapt) {
+            for node in self.other_clocks() {
+                let _ = out.request(node, RequestId::UNHEEDED.0, &PeerRequest::Ping);
+            }
+        }
         if self.timekeeper.take_wants_samples() {
             self.polls.expedite(now.tick);
             for node in self.other_clocks() {

@@ -47,7 +47,9 @@ impl Gossip {
             let is_ahead = peers.has_epoch(*node, Epoch(topology.epoch.0 + 1));
             *node != self.me && (is_ahead || !peers.has_epoch(*node, Epoch(0)))
         };
-        let unmet = BTreeSet::from_iter(topology.staying().map(|it| it.id).filter(is_unmet));
+        let members = topology.members.iter().map(|it| it.id);
+        let started = members.filter(|it| !topology.newcomers.contains_key(it));
+        let unmet = BTreeSet::from_iter(started.filter(is_unmet));
         if unmet.is_empty() {
             self.lives.end_rollback();
         }

@@ -13,7 +13,8 @@ impl Node {
     /// Takes the next step with damaged and forgotten partitions.
     pub(super) fn heal(&mut self, now: Now, out: &mut dyn Outbox) {
         let has_suspects = !self.replica.engine().suspect_partitions().is_empty();
-        if has_suspects || !self.machines.jobs.topology.stranded.is_empty() {
+        let lacking = std::mem::take(&mut self.machines.jobs.transfers.lacking);
+        if has_suspects || !self.machines.jobs.topology.stranded.is_empty() || !lacking.is_empty() {
             // The leftovers may hold the damage, or be fallbacks, so this cannot wait.
             self.gossip.topologies.find_leftovers(self.replica.engine());
         }
@@ -21,7 +22,7 @@ impl Node {
         self.healing.accept(&accepted, &self.gossip);
         let stranded = std::mem::take(&mut self.machines.jobs.topology.stranded);
         self.healing
-            .fall_back(&stranded, &self.gossip, &self.replica);
+            .fall_back(&stranded, &lacking, &self.gossip, &self.replica);
         let free_bytes = self.disk_space.map(|it| it.free_bytes);
         let damaged = self.healing.step(
             now.tick,

@@ -151,7 +151,10 @@ impl Node {
                 let report = self.outage_report(judging).into();
                 Some((asker, PeerReplyBody::Outage(asked_at, report)))
             }
-            PeerRequest::Ping => Some((asker, PeerReplyBody::Pong)),
+            PeerRequest::Ping => {
+                self.gossip.hear_ping(from, now, out);
+                Some((asker, PeerReplyBody::Pong))
+            }
             PeerRequest::Time => {
                 let passed = self.gossip.timekeeper.passed_time(now.tick);
                 Some((asker, PeerReplyBody::Time(passed.unwrap_or(Millis::NONE))))

@@ -278,6 +278,9 @@ impl Node {
             );
             return (Health::Lagging, reason);
         }
+        if let Some(reason) = self.machines.jobs.topology.awaited_copies() {
+            return (Health::Ready, reason);
+        }
         match self.gossip.timekeeper.deviation() {
             None | Some(Deviation::Slewing { .. }) if self.shedding.is_overloaded() => {
                 let reason = format!(

@@ -31,7 +31,7 @@ pub(super) fn unit_of((partition, stored): Pair) -> Unit {
 }
 
 /// Whether a node's fallback is what a failover has abandoned, while a replica of another region
-/// survives. Its higher ballots would undo that replica's writes (docs/protocol.md 2.10, O5).
+/// survives. Its higher ballots would undo that replica's writes (docs/protocol.md 2.10, G5).
 pub(super) fn is_superseded(unit: Unit, me: NodeId, topology: &Topology) -> bool {
     let failover = topology
         .replication(unit.keyspace)

@@ -85,13 +85,15 @@ impl Healing {
     }
 
     /// Begins to restore the fallbacks of replicas that have lost their sources.
+    /// Those that are only `lacking` get their chunks, which never change, and so undo nothing.
     pub(crate) fn fall_back(
         &mut self,
         stranded: &BTreeSet<Moving>,
+        lacking: &BTreeSet<Moving>,
         gossip: &Gossip,
         replica: &Replica,
     ) {
-        if stranded.is_empty() {
+        if stranded.is_empty() && lacking.is_empty() {
             return;
         }
         let topology = gossip.placement().topology();
@@ -101,8 +103,12 @@ impl Healing {
         gone.extend(self.discarding.iter().flat_map(|it| &it.pairs));
         gone.extend(replica.engine().discarded());
         let stale = gossip.holdings().stale().iter().copied();
-        self.fallbacks
-            .want(stale.filter(|it| units.contains(&unit_of(*it)) && !gone.contains(it)));
+        let lacking = BTreeSet::from_iter(units_of(lacking, gossip));
+        let is_needed = |pair: &(_, KeyspaceId)| {
+            let unit = unit_of(*pair);
+            units.contains(&unit) || pair.1.is_chunks() && lacking.contains(&unit)
+        };
+        (self.fallbacks).want(stale.filter(|it| is_needed(it) && !gone.contains(it)));
     }
 
     pub(crate) fn status(&self) -> JobStatus {

@@ -73,6 +73,8 @@ pub(crate) struct Timekeeper {
     samples_from: Tick,
     /// Whether all peers should be asked for their time at once.
     wants_samples: bool,
+    /// Whether the cluster's time has leapt ahead here, so that peers should follow at once.
+    pub(crate) has_leapt: bool,
     /// The verdict on the samples. Cached, because it is asked with every input.
     confirmed: bool,
     /// Whether a majority has confirmed the clock since it last jumped.
@@ -123,6 +125,7 @@ impl Timekeeper {
             samples: BTreeMap::new(),
             samples_from: Tick(0),
             wants_samples: false,
+            has_leapt: false,
             confirmed: false,
             was_confirmed: false,
             unconfirmed_since: None,
@@ -483,6 +486,7 @@ impl Timekeeper {
                 None => reached,
             };
             self.correction = before.min(self.highest_correction).max(reached);
+            self.has_leapt |= self.was_confirmed && reached - before > NOISE_MILLIS;
         }
         let time = self.corrected(self.reading());
         let is_behind = disagreeing > 0 && difference(self.peer_mark.0, time) > self.tolerance;

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use dunlin_membership::{Losses, change_region, leave_region, next_topology_with};
 use dunlin_protocol::message::RegionChange;
-use dunlin_protocol::{Change, Extended, Millis, NodeId, NodeList, Outcome, Status, Topology};
+use dunlin_protocol::{Change, Extended, Millis, NodeId, Outcome, Status, Topology};
 
 use super::{Task, Waiter, Wanted, auto_remove, extending, lost, renames, settings};
 use crate::core::context::Context;
@@ -17,8 +17,8 @@ pub(super) struct Plan {
     alive: BTreeSet<NodeId>,
     /// The renames that no quorum can be unaware of.
     fenced: Vec<renames::Rename>,
-    /// The members that have not run since a rollback.
-    unmet: BTreeSet<NodeId>,
+    /// Why nothing may change now.
+    obstacle: Option<String>,
     me: NodeId,
     now: Millis,
 }
@@ -27,7 +27,7 @@ impl Plan {
     pub(super) fn new(
         present: Extended,
         wanted: &Wanted,
-        unmet: &BTreeSet<NodeId>,
+        obstacle: Option<String>,
         cx: &Context<'_>,
     ) -> Self {
         let members = present.topology.members.iter().map(|it| it.id);
@@ -41,7 +41,7 @@ impl Plan {
             waiter: wanted.to,
             alive: members.filter(|it| cx.peers.is_working(*it)).collect(),
             fenced: open.filter(is_fenced).collect(),
-            unmet: unmet.clone(),
+            obstacle,
             me: cx.me,
             now: cx.now.wall,
             present,
@@ -77,15 +77,8 @@ impl Plan {
             let message = "the topology has changed meanwhile: try again";
             return Err(Outcome::because(Status::StaleEpoch, message));
         }
-        let gives_up = |node| next.topology.member(node).is_none_or(|it| it.is_leaving);
-        let is_failover = matches!(self.task, Task::Region(RegionChange::FailOver { .. }));
-        if !self.unmet.is_empty() && !self.unmet.iter().copied().any(gives_up) && !is_failover {
-            // One epoch could otherwise name two topologies.
-            let message = format!(
-                "after a rollback, the topology changes only when all nodes have run, because their copies may have a later one: start or remove {}",
-                NodeList(&self.unmet)
-            );
-            return Err(Outcome::because(Status::NotReady, message));
+        if let Some(why) = self.obstacle {
+            return Err(Outcome::because(Status::NotReady, why));
         }
         if let Task::Region(RegionChange::FailOver { region, .. }) = &self.task
             && let Some(node) = self.alive.iter().find(|it| present.is_in(**it, region))

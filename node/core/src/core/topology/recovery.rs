@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use dunlin_membership::{Losses, impose, is_void};
 use dunlin_protocol::message::PeerRequest;
-use dunlin_protocol::{Change, Epoch, Moving, NodeId, Outcome, Status, Topology};
+use dunlin_protocol::phrase::AWAITS_COPIES;
+use dunlin_protocol::{Change, Epoch, Moving, NodeId, NodeList, Outcome, Status, Topology};
 
 use super::{Reconfigurer, Task};
 use crate::core::context::Context;
@@ -38,6 +39,15 @@ impl Reconfigurer {
             format!("node {alive} is alive")
         };
         Some(Outcome::because(Status::PreconditionFailed, message))
+    }
+
+    /// Explains why nothing is proposed after a rollback, if so. One epoch could otherwise name two
+    /// topologies. Only an imposed one outranks whatever the missing copies hold.
+    pub(crate) fn awaited_copies(&self) -> Option<String> {
+        (!self.unmet.is_empty()).then(|| format!(
+            "{AWAITS_COPIES} {}, whose copy may have a later one: start what is down, or remove it with `dunlin recover`",
+            NodeList(&self.unmet)
+        ))
     }
 
     /// Announces this node's salvage of these partitions, unless that waits already.
@@ -89,7 +99,8 @@ impl Reconfigurer {
         }
         let losses = Losses::with_only(topology, |node| cx.peers.is_alive(node));
         let lacks_keepers = losses.keepers || self.soundness().lacks_keepers(topology, cx.peers);
-        if !lacks_keepers && (cx.clock.is_confirmed() || !losses.clocks) {
+        let is_unmet = gone.iter().any(|it| self.unmet.contains(it));
+        if !lacks_keepers && !is_unmet && (cx.clock.is_confirmed() || !losses.clocks) {
             return gone.is_empty().then(accepted);
         }
         let extension = match super::extending::own_extension(cx.placement) {

@@ -30,6 +30,8 @@ const PAUSE: Duration = Duration::from_millis(10);
 const MAX_SKIPPED: usize = 1024;
 /// A pending proposal's value is assumed to have this length.
 const PENDING_LEN: u32 = 256 << 10;
+/// The tombstone of a shorter value may take as much space as the value.
+const SMALL_LEN: u32 = 256;
 /// Maximum number of keys that wait for their turn. The next rounds find the others.
 const MAX_WAITING: usize = 1024;
 
@@ -161,7 +163,9 @@ impl Settler {
                 }
             } else if let Some(value) = cx.replica.reclaimer.serial.pop() {
                 // A serial read decides a tombstone (docs/protocol.md 2.3).
-                if expires_here(value.unit, cx) {
+                // One that frees nothing leaves a full disk's last reserve to maintenance.
+                let is_spared = value.len < SMALL_LEN && cx.replica.engine().is_reserve_short();
+                if expires_here(value.unit, cx) && !is_spared {
                     self.start(value.unit, value.key, value.len, Route::Serial, cx);
                 }
             } else {

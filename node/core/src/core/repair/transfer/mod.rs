@@ -56,6 +56,8 @@ pub(crate) struct Transfers {
     failed: BTreeSet<u64>,
     /// Those that are complete, until the topology says so.
     done: BTreeMap<Moving, Safety>,
+    /// Those that wait for chunks which no source has sent.
+    pub(crate) lacking: BTreeSet<Moving>,
     /// Whether the log is being synced for some of them.
     is_syncing: bool,
     /// The keys that a proposer settles, and the numbers of their copies.

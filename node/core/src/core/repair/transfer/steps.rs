@@ -390,6 +390,7 @@ impl Transfers {
                     "the copy of a partition waits for chunks of this value, which may be lost: if this persists, store the value again or delete it"
                 );
                 flight.lacking_since = None;
+                self.lacking.insert(flight.moving);
                 flight.copy.take_stored(&key, false);
             }
             // The disk is full, or chunks of a large value are still on their way.
