@@ -321,6 +321,12 @@ impl Client {
         Box::pin(self.core.confirm_time()).await
     }
 
+    /// Renews the estimate of the cluster's time from the nearest node, if it answers in time.
+    #[doc(hidden)]
+    pub async fn refresh_time(&self, timeout: std::time::Duration) {
+        Box::pin(self.core.refresh_nearby(timeout)).await;
+    }
+
     /// Returns how many attempts at operations this client and its clones have sent. The difference
     /// to the number of operations is the number of retries.
     pub fn attempts_sent(&self) -> u64 {

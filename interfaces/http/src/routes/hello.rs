@@ -24,6 +24,9 @@ use crate::request::{Query, Target};
 /// A delayed reply only lowers the estimate.
 const ESTIMATE_ERROR_MICROS: RangeInclusive<i64> = -2_000..=10_000;
 
+/// How long the own node may take to tell its time.
+const REFRESH: std::time::Duration = std::time::Duration::from_millis(50);
+
 /// The parts of a write id.
 #[derive(Serialize, ToSchema)]
 pub(super) struct Hello {
@@ -65,6 +68,8 @@ pub(super) async fn hello(
         }
         tokio::time::sleep(lead).await;
     }
+    // The cluster's time may have leapt ahead since this server's last request.
+    client.refresh_time(deadline.left().min(REFRESH)).await;
     let hello = Hello {
         time_micros: micros(deadline.bound(client.confirm_time()).await??),
         basis: WriteId::basis(&client),

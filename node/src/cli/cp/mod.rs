@@ -72,7 +72,9 @@ impl Tally {
 
     pub(crate) fn failed(&mut self, status: Status) {
         self.failed += 1;
-        if self.worst.is_none() || status == Status::Corruption {
+        // A definite error must not hide another file's doubt.
+        let rank = |it: Status| (it == Status::Corruption, it.is_indefinite());
+        if self.worst.is_none_or(|worst| rank(status) > rank(worst)) {
             self.worst = Some(status);
         }
     }

@@ -45,7 +45,9 @@ impl Gossip {
         let topology = self.placement().topology();
         let is_unmet = |node: &NodeId| {
             let is_ahead = peers.has_epoch(*node, Epoch(topology.epoch.0 + 1));
-            *node != self.me && (is_ahead || !peers.has_epoch(*node, Epoch(0)))
+            *node != self.me
+                && (is_ahead || !peers.has_epoch(*node, Epoch(0)))
+                && !topology.has_given_up(|it| it == *node)
         };
         let members = topology.members.iter().map(|it| it.id);
         let started = members.filter(|it| !topology.newcomers.contains_key(it));
