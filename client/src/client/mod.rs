@@ -324,7 +324,7 @@ impl Client {
     /// Renews the estimate of the cluster's time from the nearest node, if it answers in time.
     #[doc(hidden)]
     pub async fn refresh_time(&self, timeout: std::time::Duration) {
-        Box::pin(self.core.refresh_nearby(timeout)).await;
+        Box::pin(self.core.refresh_time(timeout)).await;
     }
 
     /// Returns how many attempts at operations this client and its clones have sent. The difference

@@ -12,7 +12,25 @@ use crate::error::Error;
 /// ends that poll for tokens always have a newer one.
 pub(super) const RENEW_AFTER: Duration = Duration::from_secs(5);
 
+/// How far a node's time may be ahead of the confirmed one without having leapt.
+const LEAP: Duration = Duration::from_millis(20);
+
 impl Core {
+    /// Asks the nearest node for its time, and has it confirmed if it has leapt ahead.
+    pub(crate) async fn refresh_time(&self, timeout: Duration) {
+        self.refresh_nearby(timeout).await;
+        let has_leapt = {
+            let (now, session) = (self.ticks.now(), self.session());
+            let heard = session.clock().now(dunlin_protocol::NodeId(0), now);
+            heard > session.confirmed_time(now).map(|it| it + LEAP)
+        };
+        if has_leapt {
+            let _ = self
+                .ask(&ClientRequest::Status, self.nearest_first(), timeout)
+                .await;
+        }
+    }
+
     pub(crate) fn confirmed_time(&self) -> Option<Millis> {
         let now = self.ticks.now();
         self.session().confirmed_time(now)

@@ -56,8 +56,8 @@ pub use update::{Update, Updated};
 pub use write::{Write, Written};
 pub use write_id::WriteId;
 
-const RESEND_REVIVES: &str = "In a merging keyspace, a resend can undo a delete since, unless you \
-                              chose the id of the first attempt too";
+const RESEND_REVIVES: &str = "In a merging keyspace, resending can undo a later delete, unless you \
+                              chose the first attempt's id and reuse it";
 
 /// The future of a request.
 pub type ResponseFuture<T> = Pin<Box<dyn Future<Output = Result<T, Error>> + Send>>;

@@ -1,8 +1,8 @@
 //! Retries of the writes of bulk work, which are applied at most once.
 //!
 //! Under a new id, a write in doubt could overwrite what another client has written in between.
-//! Under an id that counts as the application's, it would make its key serial. So it is continued
-//! like a write whose batch has left it in doubt.
+//! Resending with an application-chosen id would make the key serial. So it is continued like a
+//! write whose batch has left it in doubt.
 
 use std::sync::{Arc, PoisonError};
 

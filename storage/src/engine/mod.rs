@@ -196,6 +196,7 @@ impl Engine {
                 engine.note_rotten(&segment);
             }
         }
+        engine.measure_victims();
         {
             let mut writer = engine.writer.lock().expect("nobody else has it yet");
             // After damage, the log may end before the position that the file has.

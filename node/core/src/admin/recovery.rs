@@ -140,10 +140,9 @@ async fn look(client: &Client, statuses: &Statuses) -> Result<Damage, AdminError
     Ok(Damage {
         unaware: unaware.map(|status| status.node).collect(),
         is_awaiting: !gone.is_empty()
-            && statuses.answering().any(|it| {
-                it.reason
-                    .starts_with(dunlin_protocol::phrase::AWAITS_COPIES)
-            }),
+            && statuses
+                .answering()
+                .any(|it| it.reason.contains(dunlin_protocol::phrase::AWAITS_COPIES)),
         damaged: damaged.collect(),
         undecided: Undecided::default(),
         survivors: (statuses.answering().map(|status| status.node))

@@ -7,6 +7,8 @@
 //! successfully or not, the file is allocated anew. Until that succeeds, the disk counts as full
 //! for all writes that are not exempt.
 //!
+//! If the collection of one segment needs more than that compaction, the file covers that instead.
+//!
 //! When idle, little is in memory, and the file is short. It covers what is in memory, what may be
 //! written before the writer thread allocates more space, deletes that fill half of the log's own
 //! reserve, and such a compaction. It does not cover the digests then: they take the space of the

@@ -224,6 +224,15 @@ impl Node {
 
     /// Returns the node's worst problem with an explanation, or [`Health::Ready`].
     pub(super) fn health(&self, now: Now) -> (Health, String) {
+        let (health, reason) = self.own_health(now);
+        match self.machines.jobs.topology.awaited_copies() {
+            Some(wait) if reason.is_empty() => (health, wait),
+            Some(wait) => (health, format!("{reason}. Besides, {wait}")),
+            None => (health, reason),
+        }
+    }
+
+    fn own_health(&self, now: Now) -> (Health, String) {
         let engine = self.replica.engine();
         if self.directory_gone {
             return (Health::Failed, self.without_directory());
@@ -277,9 +286,6 @@ impl Node {
                 Report::REGIONAL_CLOCK
             );
             return (Health::Lagging, reason);
-        }
-        if let Some(reason) = self.machines.jobs.topology.awaited_copies() {
-            return (Health::Ready, reason);
         }
         match self.gossip.timekeeper.deviation() {
             None | Some(Deviation::Slewing { .. }) if self.shedding.is_overloaded() => {

@@ -65,7 +65,7 @@ impl Engine {
     /// Measures the garbage. If it exceeds a limit, writes are refused.
     fn measure_garbage(&self, collection: &GarbageCollection) -> Inventory {
         let manifest = self.lock_manifest();
-        let (mut dead, mut all_dead, mut live, mut victim) = (0, 0, 0, 0);
+        let (mut dead, mut all_dead, mut live) = (0, 0, 0);
         for (id, listing) in &manifest.segments {
             // The next flush removes what was emptied.
             let is_in_use = |it: &Arc<Segment>| it.live() > 0 && !collection.done.contains(id);
@@ -73,8 +73,6 @@ impl Engine {
                 continue;
             };
             live += segment.live().min(segment.written());
-            let kept = segment.written() * u64::from(100 - self.options.garbage_percent) / 100;
-            victim = segment.live().min(kept).max(victim);
             if listing.is_before(manifest.position) {
                 all_dead += segment.dead();
                 // Garbage that is not worth collecting stays, so refusing writes would not help.
@@ -84,7 +82,7 @@ impl Engine {
             }
         }
         drop(manifest);
-        self.backlog.victim_bytes.store(victim, Ordering::Relaxed);
+        self.measure_victims();
         let budget = self.garbage_budget(live);
         let is_lazy = dead > 0 && all_dead < budget;
         self.backlog.is_lazy.store(is_lazy, Ordering::Relaxed);
@@ -98,6 +96,16 @@ impl Engine {
             waiting,
             ..Inventory::default()
         }
+    }
+
+    /// Notes the most that the collection of one segment may have to copy.
+    pub(crate) fn measure_victims(&self) {
+        let percent = u64::from(100 - self.options.garbage_percent);
+        let segments = self.segments.all().into_iter();
+        let most = segments
+            .map(|it| it.live().min(it.written() * percent / 100))
+            .max();
+        (self.backlog.victim_bytes).store(most.unwrap_or(0), Ordering::Relaxed);
     }
 
     /// Returns how much garbage may wait beside this much live data. It stays below half of the

@@ -163,7 +163,7 @@ impl Settler {
                 }
             } else if let Some(value) = cx.replica.reclaimer.serial.pop() {
                 // A serial read decides a tombstone (docs/protocol.md 2.3).
-                // One that frees nothing leaves a full disk's last reserve to maintenance.
+                // Skip small values while the reserve is short: their tombstones free nothing.
                 let is_spared = value.len < SMALL_LEN && cx.replica.engine().is_reserve_short();
                 if expires_here(value.unit, cx) && !is_spared {
                     self.start(value.unit, value.key, value.len, Route::Serial, cx);
