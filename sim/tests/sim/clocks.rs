@@ -113,3 +113,27 @@ fn an_idle_client_confirms_the_time_that_the_cluster_has_adopted() {
         Ok(())
     });
 }
+
+#[test]
+fn all_follow_at_once_when_a_returning_node_moves_the_time_ahead() {
+    Cluster::new(3).steady().seeds(0..1).run(async |net| {
+        (1..=3).for_each(|node| net.crash(node));
+        net.inject(Fault::clock(3, -4_500).lasting(HOUR));
+        net.sleep(6 * SECOND).await;
+        net.restart(1);
+        net.restart(3);
+        net.sleep(10 * SECOND).await;
+        let client = net.client().await?;
+        let (before, began) = (client.confirm_time().await?, net.elapsed());
+        net.restart(2);
+        let is_ready = |it: dunlin_client::ClusterStatus| it.health == dunlin_client::Health::Ready;
+        let other = misled(&net).await?;
+        while !other.status_of(NodeId(2), SECOND).await.is_ok_and(is_ready) {
+            net.sleep(SECOND / 100).await;
+        }
+        client.refresh_time(SECOND).await;
+        let expected = before + (net.elapsed() - began) + 4 * SECOND;
+        assert!(client.confirm_time().await? > expected);
+        Ok(())
+    });
+}
