@@ -205,7 +205,7 @@ impl Draft {
             && ended.outcome.status == Status::Timeout
             && self.client.is_merging(keyspace)
         {
-            // As the application's id, it would get another stamp.
+            // A resend with this id as `op_id` gets another stamp.
             let message = &mut ended.outcome.message;
             message.push_str(if message.is_empty() { "" } else { ". " });
             message.push_str(RESEND_REVIVES);

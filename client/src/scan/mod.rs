@@ -219,8 +219,8 @@ impl Scan {
         self
     }
 
-    /// Like [`before_writes`](Self::before_writes), for deletes. A scan of keys
-    /// alone may also list those whose [delete](Entry::is_deleted) has not reached the level.
+    /// Like [`before_writes`](Self::before_writes), for deletes. A keys-only scan may also list
+    /// keys whose [delete](Entry::is_deleted) has not reached the level.
     #[doc(hidden)]
     pub fn before_deletes(mut self) -> Self {
         self.pages.purpose = Purpose::Delete;

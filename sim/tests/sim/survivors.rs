@@ -183,7 +183,7 @@ fn a_node_that_joined_after_a_snapshot_does_not_undo_the_rollback() {
     });
 }
 
-/// Rolls back to copies of which that of node 3 has the keyspace `late`, and starts the others.
+/// Rolls back, and starts nodes 1 and 2. Only node 3's copy has the keyspace `late`.
 async fn roll_back_to_staggered_copies(net: &Net) -> Result<Client> {
     let client = net.client().await?;
     client.create_keyspace("early", &[]).await?;

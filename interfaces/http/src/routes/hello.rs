@@ -24,7 +24,7 @@ use crate::request::{Query, Target};
 /// A delayed reply only lowers the estimate.
 const ESTIMATE_ERROR_MICROS: RangeInclusive<i64> = -2_000..=10_000;
 
-/// How long the own node may take to tell its time.
+/// Timeout for reading the local node's time.
 const REFRESH: std::time::Duration = std::time::Duration::from_millis(50);
 
 /// The parts of a write id.

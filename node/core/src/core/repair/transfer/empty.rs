@@ -229,7 +229,7 @@ impl Transfers {
                 self.parked.insert(moving);
                 continue;
             } else if self.waiting.len() >= MOST_WAITING_BLINDLY {
-                // The search needs them, and their silence may be over.
+                // The next search asks the silent nodes again, since it needs their answers.
                 self.silent.clear();
                 self.parked.insert(moving);
                 continue;
