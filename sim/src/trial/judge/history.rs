@@ -79,11 +79,13 @@ impl Case<'_> {
 
     fn events(self) -> Vec<Event> {
         let events = self.key.ops.iter().flat_map(|it| {
-            [
-                Some(self.event_of(it)),
-                self.repetition_of(it),
-                query_of(it),
-            ]
+            let (mut event, repetition) = (self.event_of(it), self.repetition_of(it));
+            if let (Some((at, _)), Some(again)) = (&mut event.returned, repetition)
+                && it.written().is_some()
+            {
+                *at = again.invoked_at.min(*at);
+            }
+            [Some(event), repetition, query_of(it)]
         });
         let mut events = Vec::from_iter(events.flatten());
         events.sort_by_key(|event| (event.invoked_at, event.client));
@@ -100,7 +102,9 @@ impl Case<'_> {
         events
     }
 
-    /// A write that is sent again after a loss has undone it may take effect anew.
+    /// A write that is sent again after a loss has undone it may take effect anew. If its success
+    /// was reported only after the loss, it takes effect at most once since, and its own event ends
+    /// where this one begins.
     fn repetition_of(self, op: &OpRecord) -> Option<Event> {
         let asked = op
             .asked
@@ -114,9 +118,16 @@ impl Case<'_> {
             .losses
             .iter()
             .filter(|it| it.has_quorum && !is_kept(it));
-        let loss = losses.find(|it| op.returned < it.time.end && it.time.start < asked.returned)?;
+        let may_be_anew = op.written().is_some_and(|it| it != asked.outcome.version);
+        let (loss, since) = losses.find_map(|it| {
+            if op.returned < it.time.end {
+                (it.time.start < asked.returned).then_some((it, asked.since))
+            } else {
+                (may_be_anew && op.invoked < it.time.start).then_some((it, op.invoked))
+            }
+        })?;
         Some(Event {
-            invoked_at: asked.since.max(loss.time.start).0,
+            invoked_at: since.max(loss.time.start).0,
             returned: Some((asked.returned.0, Ending::Unknown)),
             ..self.event_of(op)
         })

@@ -54,3 +54,36 @@ fn a_refused_write_succeeds_later_only_if_it_is_sent_again_after_a_rollback() {
         assert_eq!(is_caught, !is_legal, "{snapshot} {is_repeated} {told}");
     }
 }
+
+#[test]
+fn a_write_that_was_in_flight_during_a_rollback_takes_effect_once_after_it() {
+    for (invoked, is_repeated, told, is_legal) in [
+        (5, true, 26, true),
+        (5, false, 26, false),
+        (5, true, 5, false),
+        (21, true, 26, false),
+    ] {
+        let repeated = OpRecord {
+            invoked: at(invoked),
+            returned: at(22),
+            asked: Some(Asked {
+                since: at(22),
+                returned: at(28),
+                outcome: Outcome {
+                    version: version(told),
+                    ..Outcome::of(Status::Ok)
+                },
+                must_succeed: false,
+                is_repeated,
+            }),
+            ..put(5, Level::Serial)
+        };
+        let mut ops = vec![repeated, put(24, Level::Serial), read(30, Some(5))];
+        ops[2].outcome.version = version(26);
+        let mut facts = facts(ops);
+        facts.keys[0].losses.push(loss(true, 4));
+        let found = Findings::of(&facts).violations;
+        let is_caught = found.iter().any(|it| Linearizable.is_broken_in(&it.what));
+        assert_eq!(is_caught, !is_legal, "{invoked} {is_repeated} {told}");
+    }
+}
