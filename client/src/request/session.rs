@@ -72,6 +72,10 @@ impl Draft {
                 Some(now) if is_removal => history.note_removal(key, version, now),
                 _ => history.note_read(key, version),
             }
+        } else if outcome.status == Status::PreconditionFailed
+            && let Some(now) = self.client.present_in(key.0)
+        {
+            self.client.history().note_absence(key, now);
         }
     }
 

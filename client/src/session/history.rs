@@ -91,6 +91,16 @@ impl History {
         self.note(key, version, now + Times::default().op_lifetime);
     }
 
+    /// Notes that a condition has found a key absent by `now`. That tells no version, so only a
+    /// replica that is in sync until then may answer for the key.
+    pub(crate) fn note_absence(&mut self, key: (KeyspaceId, &Key), now: Millis) {
+        self.note(key, Stamp::ZERO, now);
+        if let Some((by, version)) = self.keys.get_mut(&hash(key.0, key.1)) {
+            self.highest_forgotten = self.highest_forgotten.max(floor_of(*version));
+            (*by, *version) = (now.max(*by), Stamp::ZERO);
+        }
+    }
+
     /// Returns the stamp that the next write of a key must exceed.
     pub(crate) fn floor(&self, (keyspace, key): (KeyspaceId, &Key)) -> Stamp {
         let known = self.keys.get(&hash(keyspace, key));

@@ -352,3 +352,31 @@ fn outcome_queries_and_serial_reads_leave_no_gap_in_a_session() {
         Ok(())
     });
 }
+
+#[test]
+fn a_session_remembers_that_a_condition_has_found_a_key_deleted() {
+    let cluster = Cluster::new(3).regions([EU, US, "us-east-1"]);
+    cluster.steady().seeds(0..1).run(async |net| {
+        let (client, behind) = (net.client_in(US).await?, net.client_in(EU).await?);
+        let author = client.new_session();
+        author.put("k", "old").consistency(Level::All).await?;
+        net.sleep(5 * SECOND).await;
+        net.cut_off(EU);
+        client.delete("k").await?;
+        let (expirer, transactor) = (client.new_session(), client.new_session());
+        for session in [&author, &expirer] {
+            assert!(session.expire("k", SECOND).await.is_err());
+        }
+        let put = transactor.put("k", "new").if_present();
+        assert!(transactor.transact([put]).await.is_err());
+        for session in [author, expirer, transactor] {
+            let read = async |via: &Client| {
+                let moved = via.resume_session(&session.session_token());
+                moved?.get("k").consistency(Session).timeout(SECOND).await
+            };
+            assert!(read(&behind).await.is_err(), "it has only the old value");
+            assert!(read(&client).await?.is_none());
+        }
+        Ok(())
+    });
+}
