@@ -20,8 +20,8 @@ pub struct Redo {
     pub key: Key,
     /// The value with its attributes and its expiry, or `None` for a delete.
     pub value: Option<(Bytes, Attributes, Millis)>,
-    /// Whether `value` is only the beginning of a large one. The caller stores those.
-    pub is_large: bool,
+    /// The BLAKE3 of a large value, of which `value` is only the beginning. The caller stores it.
+    pub large: Option<[u8; 32]>,
     /// What holds for as long as nobody has changed the key.
     pub conditions: Vec<Condition>,
     /// Whether it may be part of a transaction.
@@ -66,7 +66,7 @@ impl From<&LostWrite> for Redo {
         Self {
             key: write.key.clone(),
             value: attributes.map(|it| (bytes, it, write.head.expires_at)),
-            is_large: write.content.manifest().is_some(),
+            large: write.content.manifest().map(|it| it.hash()),
             conditions: write.conditions.clone(),
             is_serial: write.is_serial,
         }
@@ -99,7 +99,7 @@ pub async fn safe_until(client: &Client, keyspace: KeyspaceId) -> Result<Millis,
 pub fn steps(writes: impl Iterator<Item = Redo>) -> usize {
     let (mut steps, mut last) = (0, (MAX_KEYS, 0));
     for write in writes {
-        if write.is_large {
+        if write.large.is_some() {
             steps += 1;
         } else if write.fits(last) {
             last = (last.0 + 1, last.1 + write.size());
@@ -154,9 +154,9 @@ impl Reapplication {
     /// Applies some writes, except large ones that have not expired. Those to serial keys may wait
     /// for [`finish`](Self::finish). Afterwards, [`fate`](Self::fate) says what has become of each.
     pub async fn apply(&mut self, writes: &[Redo]) -> Result<(), Error> {
-        let due = writes
-            .iter()
-            .filter(|it| !(it.is_large && self.live(it).is_some()) && self.fate(it) == Fate::Apply);
+        let due = writes.iter().filter(|it| {
+            !(it.large.is_some() && self.live(it).is_some()) && self.fate(it) == Fate::Apply
+        });
         let (together, single): (Vec<_>, Vec<_>) = due.partition(|it| it.is_serial && !self.splits);
         let sent = single
             .iter()
@@ -265,16 +265,15 @@ impl Reapplication {
         }
         let is_present = match self.live(write) {
             None => !is_live,
-            Some(_) if write.is_large => false,
             Some((value, attributes, _)) => {
                 let stream = || {
                     self.client
                         .get_stream(write.key.to_bytes())
                         .consistency(Level::Quorum)
                 };
-                retry(stream).await?.is_some_and(|it| {
-                    it.hash == *blake3::hash(value).as_bytes() && it.attributes == *attributes
-                })
+                let hash = write.large.unwrap_or_else(|| blake3::hash(value).into());
+                let found = retry(stream).await?;
+                found.is_some_and(|it| it.hash == hash && it.attributes == *attributes)
             }
         };
         Ok(if is_present {

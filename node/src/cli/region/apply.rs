@@ -216,7 +216,7 @@ impl Export {
     fn fates(&self) -> Result<impl Iterator<Item = Result<(Placed, Fate), Failure>>, Failure> {
         Ok(self.summary.writes(&self.folder)?.map(|it| {
             let (file, line, write) = it?;
-            let is_refused = write.is_large && self.refused.contains(&line);
+            let is_refused = write.large.is_some() && self.refused.contains(&line);
             let fate = if is_refused {
                 Fate::Changed
             } else {
@@ -304,7 +304,7 @@ impl Export {
         let large = self
             .fates()?
             .flatten()
-            .filter(|it| it.0.2.is_large && it.1 == Fate::Apply);
+            .filter(|it| it.0.2.large.is_some() && it.1 == Fate::Apply);
         let lines = BTreeSet::from_iter(large.map(|it| it.0.1));
         let Some(reader) = puts(&self.folder)?.filter(|_| !lines.is_empty()) else {
             return Ok(());

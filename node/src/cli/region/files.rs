@@ -66,17 +66,24 @@ impl Summary {
         let wrong = move |name: &str, why: &dyn std::fmt::Display| {
             Failure::usage(format!("{}: {why}", folder.join(name).display()))
         };
-        let puts = puts(folder)?
-            .into_iter()
-            .flatten()
-            .filter_map(move |item| match item {
+        let mut items = puts(folder)?.into_iter().flatten().peekable();
+        let puts = std::iter::from_fn(move || {
+            Some(match items.next()? {
                 Ok(Item::Row(line, row)) if !row.attributes.is_lock() => {
-                    Some(Ok((PUTS, line, of_row(row))))
+                    let is_part = |it: &Result<_, _>| matches!(it, Ok(Item::Part(_)));
+                    let mut hasher = blake3::Hasher::new();
+                    hasher.update(&row.value);
+                    while let Some(Ok(Item::Part(part))) = items.next_if(is_part) {
+                        hasher.update(&part);
+                    }
+                    Some(Ok((PUTS, line, of_row(row, hasher.finalize().into()))))
                 }
                 Ok(Item::Bad(remark)) => Some(Err(wrong(PUTS, &remark))),
                 Ok(_) => None,
                 Err(error) => Some(Err(wrong(PUTS, &error))),
-            });
+            })
+        })
+        .flatten();
         let lines = open(&folder.join(DELETES))?
             .into_iter()
             .flat_map(|it| BufReader::new(it).lines());
@@ -124,13 +131,13 @@ pub(super) fn puts(folder: &Path) -> Result<Option<Reader>, Failure> {
     reader.map_err(|it| Failure::new(it.status, format!("{}: {it}", path.display())))
 }
 
-fn of_row(row: Row) -> Redo {
+fn of_row(row: Row, hash: [u8; 32]) -> Redo {
     let expires_at = match row.expiry {
         Expiry::At(time) => time,
         _ => Millis::NONE,
     };
     Redo {
-        is_large: row.value_len > WHOLE_LEN as u64,
+        large: (row.value_len > WHOLE_LEN as u64).then_some(hash),
         key: row.key,
         value: Some((row.value, row.attributes, expires_at)),
         conditions: row.conditions,
@@ -147,7 +154,7 @@ fn of_delete(line: &str) -> Option<Redo> {
     (item["op"] == "delete").then_some(Redo {
         key: Key::new(key).ok()?,
         value: None,
-        is_large: false,
+        large: None,
         conditions: vec![Condition::Version(
             item["if_version"].as_str()?.parse().ok()?,
         )],

@@ -96,6 +96,7 @@ fn lost_writes_spare_later_ones_and_split_no_transaction() {
             get(name, "gone").expect(3);
         }
     }
+    run(&format!("{apply}/whole --yes"));
     let rest = fs::read_to_string(format!(
         "{}/late/not-applied.jsonl",
         folder.as_str().expect("a path")
