@@ -24,6 +24,9 @@ pub struct KeyspaceLoss {
     pub loss: Loss,
     /// Why writes at a quorum may be lost although half of the replicas are left.
     pub doubt: Option<Doubt>,
+    /// The survivors' region, if the lost members could have failed it over without its knowledge.
+    /// [`Loss::BelowQuorum`] holds only if no operator has done that.
+    pub unless_failed_over: Option<String>,
     /// The number of partitions that have no complete replica elsewhere, and may lose all keys.
     pub empty: usize,
     /// How many of them keep a replica that may be damaged or still copying.
@@ -163,7 +166,23 @@ impl KeyspaceLoss {
                 )
             })
         });
+        let sole_region = |replicas: &&Replicas| {
+            let left = || {
+                replicas
+                    .voters()
+                    .map(|it| it.node)
+                    .filter(|it| is_left(*it))
+            };
+            let region = &damage.topology.member(left().next()?)?.region;
+            let is_in = |node| damage.topology.is_in(node, region);
+            let keepers = &damage.topology.keepers;
+            let could_decide = keepers.has_quorum(|it| is_down(&it) && !is_in(it));
+            (could_decide && left().all(is_in) && !replicas.voters().all(|it| is_in(it.node)))
+                .then(|| region.clone())
+        };
+        let mut spared = hit.iter().filter(|_| loss == Loss::BelowQuorum);
         Self {
+            unless_failed_over: spared.find_map(sole_region),
             warnings: abandoned.into_iter().collect(),
             id: keyspace.id,
             name: keyspace.name.clone(),

@@ -18,6 +18,7 @@ pub(crate) fn to_json(keyspaces: &[KeyspaceLoss]) -> Value {
         json!({
             "keyspace": it.name,
             "loss": it.loss.word(),
+            "unless_failed_over": it.unless_failed_over,
             "empty_partitions": it.empty,
             "fresh_millis": it.fresh_millis,
             "complete_millis": it.complete_millis,
@@ -81,6 +82,9 @@ fn sentences(keyspace: &KeyspaceLoss) -> String {
             "it has no current replica there".to_owned()
         }
         Loss::Nothing => "the region holds nothing of it".to_owned(),
+        Loss::BelowQuorum if let Some(region) = &keyspace.unless_failed_over => format!(
+            "no write that a quorum acknowledged is lost, unless you have failed over {region:?} while it was unreachable. Then all later writes are lost. Writes below a quorum may be lost in any case"
+        ),
         Loss::BelowQuorum => {
             "no write that a quorum acknowledged is lost. Writes below a quorum may be".to_owned()
         }

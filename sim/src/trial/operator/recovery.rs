@@ -206,8 +206,14 @@ impl Operator {
         self.note_accident();
         let accident = self.accident.borrow();
         let Accident { at, known } = accident.as_ref().expect("it was just noted");
-        let has_quorum =
-            |it: &KeyspaceLoss| matches!(it.loss, loss::Loss::Home | loss::Loss::Majority);
+        let was_suspended = |region: &String| {
+            let mut suspensions = known.iter().filter_map(|it| it.suspension());
+            suspensions.any(|it| it.region == *region)
+        };
+        let has_quorum = |it: &KeyspaceLoss| {
+            matches!(it.loss, loss::Loss::Home | loss::Loss::Majority)
+                || it.unless_failed_over.as_ref().is_some_and(was_suspended)
+        };
         if is_upheaval || told.iter().any(has_quorum) {
             let mut facts = journal.facts.borrow_mut();
             facts.upheavals.push(*at..Tick::NEVER);

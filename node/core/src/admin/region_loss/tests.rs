@@ -77,6 +77,18 @@ fn half_is_vouched_for_only_without_doubt() {
 }
 
 #[test]
+fn survivors_cannot_rule_out_a_failover_that_the_lost_keepers_could_decide() {
+    for (keepers, region) in [([1, 4, 5], Some("eu")), ([1, 2, 4], None)] {
+        let mut damage = half();
+        let kept = &mut Arc::make_mut(&mut damage.topology).keepers;
+        *kept = Replicas::founded(kept.number, ids::<Vec<_>>(&keepers));
+        let found = loss(&damage);
+        assert_eq!(found.loss, Loss::BelowQuorum);
+        assert_eq!(found.unless_failed_over.as_deref(), region);
+    }
+}
+
+#[test]
 fn a_replica_that_still_copies_saves_no_partition() {
     let damage = damage(&[4, 5], &[1, 4]);
     assert_eq!(loss(&damage).empty, 64);
