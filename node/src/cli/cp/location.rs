@@ -16,9 +16,10 @@ use crate::cli::syntax::command::key;
 /// `dunlin://KEYSPACE/PREFIX`. From a folder, each file becomes a key: the prefix, a slash, and the
 /// path of the file within the folder.
 ///
-/// Uploads store a checksum with each value, and downloads verify it unless the value has since
-/// been modified. Symbolic links and special files within a folder are skipped. Files above 2 GiB
-/// are reported and skipped, and the exit code is then 7.
+/// Uploads store a checksum in the attribute `blake3`, and downloads verify it. An application that
+/// replaces the value must drop that attribute, because a stale checksum looks like damage.
+/// Symbolic links and special files within a folder are skipped. Files above 2 GiB are reported and
+/// skipped, and the exit code is then 7.
 ///
 /// An existing destination file keeps its mode, owner and links, and changes only when the whole
 /// value has arrived. With -r, nothing is written outside of the destination, and locks are neither
