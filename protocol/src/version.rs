@@ -97,6 +97,8 @@ impl Version {
     /// The version that added the [options](crate::transaction::ItemOptions) of items, the
     /// collection of decisions, and transactions that delete on a full disk.
     pub const BOOKKEEPING: Self = Self(5);
+    /// The version that added [bundles](crate::message::Bundled) of calls and of votes.
+    pub const BUNDLES: Self = Self(5);
 
     /// Returns the newest version that both sides support, or `None` if there is none. Each pair
     /// has the oldest and the newest version of one side.

@@ -152,7 +152,7 @@ impl PeerReply {
             Body::Register(_) | Body::Outcome(_) | Body::Receipted(..) => {
                 compact::encode(out, self)
             }
-            Body::Batch(_) => compact::encode_only(out, self),
+            Body::Batch(_) | Body::Votes(_) => compact::encode_only(out, self),
             Body::Page(ref it) if out.is_compact_page(it.entries.len()) => {
                 compact::encode(out, self)
             }

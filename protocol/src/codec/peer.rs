@@ -11,6 +11,7 @@ impl PeerRequest {
         match self {
             Self::Register(call) if call.deletes => Opcode::PeerDeleting,
             Self::Register(_) => Opcode::PeerRegister,
+            Self::Calls(_) => Opcode::PeerCalls,
             Self::Running(_) => Opcode::PeerRunning,
             Self::Contended(_) => Opcode::PeerContended,
             Self::Scan(_) => Opcode::PeerScan,
@@ -40,6 +41,7 @@ impl PeerRequest {
         write_frame(out, self.opcode(), request_id, |out| match self {
             Self::Commits(commits) => compact::encode_only(out, commits),
             Self::Register(call) => compact::encode(out, call),
+            Self::Calls(calls) => compact::encode_only(out, calls),
             Self::Scan(scan) => encode_body(out, scan),
             Self::Topology {
                 epoch,
@@ -68,6 +70,7 @@ impl PeerRequest {
         let opcode = frame.opcode;
         match opcode {
             Opcode::PeerRegister => compact::decode(frame, Self::Register),
+            Opcode::PeerCalls => compact::decode_batch(frame, Self::Calls),
             Opcode::PeerScan => decode_body(opcode, &frame.body).map(Self::Scan),
             Opcode::PeerTopology => {
                 decode_body(opcode, &frame.body).map(|(epoch, topology, mark)| Self::Topology {

@@ -59,6 +59,10 @@ marks! {
     BatchHedged,
     /// A replica deferred some keys of a batch.
     BatchWaitsForDisk,
+    /// A replica got the calls of several operations in one frame.
+    CallsBundled,
+    /// A coordinator got several votes in one frame.
+    VotesBundled,
     /// A proposer asked the replicas to accept a record.
     Proposes,
     /// A proposer settled a record that another one had left undecided.

@@ -14,6 +14,7 @@ pub(crate) mod answer;
 mod auto_remove;
 mod batch;
 mod block;
+mod bundle;
 mod client;
 mod commits;
 mod feed;
@@ -36,6 +37,7 @@ pub use batch::{
     KeyReplies, KeyReply, KeyRequest,
 };
 pub use block::{AskBlocks, Block, BlockEntry, Blocks, Ingested};
+pub use bundle::{Bundled, MAX_BUNDLED, Vote};
 pub use client::{
     ClientReply, ClientRequest, EntryView, Health, NodeSummary, ReplyBody, ScanCursor, ScanPage,
     ScanRequest,
@@ -96,6 +98,7 @@ pub enum Opcode {
     PeerContended = 0x2b,
     PeerBulk = 0x2c,
     PeerDrops = 0x2d,
+    PeerCalls = 0x2e,
     ClientOperate = 0x40,
     ClientScan = 0x41,
     ClientTopology = 0x42,
@@ -139,7 +142,7 @@ pub enum Opcode {
 }
 
 impl Opcode {
-    const ALL: [Self; 67] = [
+    const ALL: [Self; 68] = [
         Self::Hello,
         Self::Welcome,
         Self::Trace,
@@ -207,6 +210,7 @@ impl Opcode {
         Self::PeerDeleting,
         Self::PeerContended,
         Self::PeerDrops,
+        Self::PeerCalls,
     ];
 
     /// The first version that has this kind of message.
@@ -257,6 +261,7 @@ impl Opcode {
             Self::PeerRunning | Self::PeerDeleting | Self::PeerContended | Self::PeerDrops => {
                 Version::BOOKKEEPING
             }
+            Self::PeerCalls => Version::BUNDLES,
             Self::PeerBulk => Version::BLOCKS,
             Self::PeerCommits => Version::FAST_ROUND,
             Self::ClientBatch | Self::PeerBatch => Version::BATCHES,

@@ -7,6 +7,7 @@ use crate::id::{DataId, Epoch, KeyspaceId, NodeId, PartitionId};
 use crate::key::Key;
 use crate::message::auto_remove::OutageReport;
 use crate::message::batch::{BatchCall, KeyReplies};
+use crate::message::bundle::{Bundled, Vote};
 use crate::message::commits::Commits;
 use crate::message::gather::{Gather, Gathered};
 use crate::message::repair::{RepairReply, RepairRequest};
@@ -270,6 +271,9 @@ pub enum PeerRequest {
     /// Operations wait for a claim on this key, so all regions should use its first replica as the
     /// proposer. Needs version 5.
     Contended((KeyspaceId, Key)),
+    /// Several [`Register`](Self::Register) requests. Each gets its own reply, and the frame gets
+    /// none. Needs version 5.
+    Calls(Vec<Bundled<RegisterCall>>),
 }
 
 /// A node's reply to another node.
@@ -327,4 +331,7 @@ pub enum PeerReplyBody {
     /// The reply to [`PeerRequest::Batch`].
     #[serde(skip)]
     Batch(KeyReplies),
+    /// Several [`Register`](Self::Register) replies. Needs version 5.
+    #[serde(skip)]
+    Votes(Vec<Bundled<Vote>>),
 }

@@ -15,7 +15,7 @@ use crate::core::dispatch::{Crossing, Dispatch, Owner, Reply, RequestId};
 use crate::core::distance::{Distance, are_apart};
 use crate::core::outbox::Outbox;
 use crate::core::peers::Peers;
-use crate::core::replica::{Asker, IngestCall, Replica};
+use crate::core::replica::{Answered, Asker, IngestCall, Replica};
 use crate::core::shedding::Shedding;
 use crate::core::tracer::{Ending, Tracer};
 
@@ -61,9 +61,7 @@ impl Context<'_> {
                 Some(parent) => self.out.request_traced(to, id.0, request, parent),
             };
             if !is_sent {
-                self.tracer.end_call(id, Ending::NOT_SENT, self.now.tick);
-                self.peers.avoidance.not_sent(to, id.0, self.now.tick);
-                self.dispatch.push_reply(id, Reply::Answer(Answer::NotSent));
+                self.not_sent(to, id);
             }
             return;
         }
@@ -71,10 +69,26 @@ impl Context<'_> {
         let answered = self
             .replica
             .serve(wall, placement, self.clock, asker, request);
-        if let Some((_, body)) = answered {
-            self.peers.avoidance.replied(to, id.0, &body, self.now.tick);
-            self.tracer.replied(to, id, &body, self.now.tick);
-            self.dispatch.push_reply(id, body.into());
+        if let Some(answered) = answered {
+            self.take_own(answered);
+        }
+    }
+
+    /// Answers a request that could not be sent.
+    pub(crate) fn not_sent(&mut self, to: NodeId, id: RequestId) {
+        self.tracer.end_call(id, Ending::NOT_SENT, self.now.tick);
+        self.peers.avoidance.not_sent(to, id.0, self.now.tick);
+        self.dispatch.push_reply(id, Reply::Answer(Answer::NotSent));
+    }
+
+    /// Queues a reply of this node's own replica.
+    #[inline]
+    pub(crate) fn take_own(&mut self, (asker, body): Answered) {
+        if let Asker::Own(id) = asker {
+            let (me, now) = (self.me, self.now.tick);
+            self.peers.avoidance.replied(me, id, &body, now);
+            self.tracer.replied(me, RequestId(id), &body, now);
+            self.dispatch.push_reply(RequestId(id), body.into());
         }
     }
 

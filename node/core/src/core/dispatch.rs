@@ -146,6 +146,7 @@ impl From<PeerReplyBody> for Reply {
             }
             PeerReplyBody::Topology { .. }
             | PeerReplyBody::Pong
+            | PeerReplyBody::Votes(_)
             | PeerReplyBody::Time(_)
             | PeerReplyBody::Outage(..) => Self::Answer(Answer::Refused {
                 status: Status::BadFrame,

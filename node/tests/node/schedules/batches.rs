@@ -9,7 +9,7 @@ use dunlin_protocol::{Change, Epoch, KeyspaceId, Level, Setting, Stamp, Status, 
 use super::net::{Body, Message, Net, increment, key_of, put, put_for, read};
 use super::upgrades::{finish, lock_all};
 
-fn upgraded(nodes: usize) -> Net {
+pub(super) fn upgraded(nodes: usize) -> Net {
     let mut net = Net::new(nodes);
     lock_all(&mut net);
     assert_eq!(finish(&mut net, 0, Epoch(1)).status, Status::Ok);

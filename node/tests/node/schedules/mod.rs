@@ -5,6 +5,7 @@ mod auto_remove;
 mod avoiding;
 mod batches;
 mod blocks;
+mod bundles;
 mod catch_up;
 mod chasing;
 mod chunk_reads;

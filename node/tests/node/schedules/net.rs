@@ -330,9 +330,22 @@ impl Net {
 
     /// Passes an input to a node, and carries out its effects.
     pub(crate) fn input(&mut self, node: usize, input: Input) {
+        self.step(node, |it, now, out| it.handle(now, input, out));
+    }
+
+    /// Sends operations that arrive together. Delivers no messages.
+    pub(crate) fn begin_all(&mut self, node: usize, operations: Vec<Operation>) -> Vec<u64> {
+        let first = self.last_request + 1;
+        let requests = operations.into_iter().map(ClientRequest::Operate);
+        let mut group = Vec::from_iter(requests.map(|it| self.of_client(Version::NEWEST, it)));
+        self.step(node, |it, now, out| it.handle_group(now, &mut group, out));
+        (first..=self.last_request).collect()
+    }
+
+    fn step(&mut self, node: usize, handle: impl FnOnce(&mut Node, Now, &mut Out)) {
         let now = self.now(node);
         let mut out = std::mem::take(&mut self.left[node]);
-        self.nodes[node].handle(now, input, &mut out);
+        handle(&mut self.nodes[node], now, &mut out);
         while self.serve(node, now, &mut out) {}
         // A member that has not started yet gets nothing.
         let last = NodeId(self.nodes.len() as u64);
@@ -483,21 +496,23 @@ impl Net {
 
     /// Like [`send`](Self::send), for a client of this version.
     pub(crate) fn send_as(&mut self, version: Version, node: usize, request: ClientRequest) -> u64 {
+        let input = self.of_client(version, request);
+        self.input(node, input);
+        self.last_request
+    }
+
+    fn of_client(&mut self, version: Version, request: ClientRequest) -> Input {
         self.last_request += 1;
         let reply_to = ReplyTo {
             stream: CLIENTS,
             request_id: self.last_request,
         };
-        self.input(
-            node,
-            Input::ClientRequest {
-                reply_to,
-                rights: Rights::all(),
-                version,
-                request,
-            },
-        );
-        self.last_request
+        Input::ClientRequest {
+            reply_to,
+            rights: Rights::all(),
+            version,
+            request,
+        }
     }
 
     /// Sends an operation to a node, and delivers all messages.

@@ -6,9 +6,10 @@ use bytes::Bytes;
 
 use super::{Compact, ESCAPE, Reader, Writer};
 use crate::message::{
-    Batch, BatchAction, BatchCall, BatchReply, BatchResult, ClientReply, Commit, Commits,
-    EntryView, KeyCall, KeyHead, KeyReplies, KeyReply, KeyRequest, PageDigest, PageEntry,
-    PeerReply, PeerReplyBody, RegisterCall, ReplicaPage, ReplyBody, ScanCursor, ScanPage,
+    Batch, BatchAction, BatchCall, BatchReply, BatchResult, Bundled, ClientReply, Commit, Commits,
+    EntryView, KeyCall, KeyHead, KeyReplies, KeyReply, KeyRequest, MAX_BUNDLED, PageDigest,
+    PageEntry, PeerReply, PeerReplyBody, RegisterCall, ReplicaPage, ReplyBody, ScanCursor,
+    ScanPage, Vote,
 };
 use crate::register::{PendingView, RecordView, RegisterReply, RegisterRequest, View, Want};
 use crate::{
@@ -163,12 +164,14 @@ enums! {
         9 => AcceptedFast { ballot, base_ballot },
         ..other
     }
+    Vote { 0 => Written(stamp), 1 => Accepted(ballot), 2 => AcceptedFast(ballot, base), }
     PeerReplyBody {
         0 => Register(reply),
         1 => Outcome(outcome),
         2 => Receipted(outcome, receipt),
         3 => Batch(replies),
         4 => Page(page),
+        5 => Votes(votes),
         ..other
     }
     ReplyBody {
@@ -198,6 +201,21 @@ enums! {
         3 => Declined,
         4 => Refused,
         5 => InDoubt,
+    }
+}
+
+impl<T: Compact> Compact for Bundled<T> {
+    const MAX_COUNT: usize = MAX_BUNDLED;
+
+    #[inline]
+    fn put(&self, to: &mut Writer<'_>) {
+        self.request_id.put(to);
+        self.message.put(to);
+    }
+
+    #[inline]
+    fn take(from: &mut Reader<'_>) -> Self {
+        Self::new(u64::take(from), T::take(from))
     }
 }
 

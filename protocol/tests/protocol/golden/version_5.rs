@@ -168,3 +168,43 @@ fn the_scan_before_deletes_is_what_it_was() {
         ClientRequest::read,
     );
 }
+
+#[test]
+fn bundles_are_what_they_were() {
+    use dunlin_protocol::message::{Bundled, Vote};
+    let [first, second] = [1, 2].map(|it| Stamp::from_hlc(it, 3));
+    let call = RegisterCall {
+        keyspace: KeyspaceId(4),
+        partition: PartitionId(5),
+        key: Key::new("k").expect("short"),
+        number: Epoch(6),
+        deadline: Millis(7),
+        request: RegisterRequest::Prepare {
+            ballot: first,
+            want: Want::HEAD,
+        },
+        deletes: false,
+    };
+    let calls = [8, 300].map(|id| Bundled::new(id, call.clone()));
+    let requests = [PeerRequest::Calls(calls.into())];
+    check(
+        (GOLDEN, "Calls"),
+        &requests,
+        PeerRequest::write,
+        PeerRequest::read,
+    );
+    let votes = [
+        Vote::Written(first),
+        Vote::Accepted(second),
+        Vote::AcceptedFast(second, first),
+    ];
+    let body = PeerReplyBody::Votes(votes.map(|it| Bundled::new(9, it)).into());
+    let (now, epoch) = (Millis(1), Epoch(4));
+    let replies = [PeerReply { now, epoch, body }];
+    check(
+        (GOLDEN, "Votes"),
+        &replies,
+        PeerReply::write,
+        PeerReply::read,
+    );
+}

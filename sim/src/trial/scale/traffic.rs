@@ -219,7 +219,8 @@ mod tests {
         // No node shares a partition with the other node of its machine.
         assert!(costs.peers.iter().all(|it| (2..=4).contains(it)), "{costs}");
         let [messages, _, crossing, requests, _] = costs.rows[1];
-        assert!((3.5..6.0).contains(&messages), "{costs}");
+        // Without bundles, a put would take four.
+        assert!((0.1..1.0).contains(&messages), "{costs}");
         assert!(crossing > 0.0 && (0.9..1.2).contains(&requests), "{costs}");
         assert!(costs.rows[4][0] < messages / 2.0, "{costs}");
     }

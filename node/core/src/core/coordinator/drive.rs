@@ -80,8 +80,7 @@ impl Coordinator {
         if cx.tracer.is_busy() {
             self.trace_call(number, round, to, id, &call, cx);
         }
-        self.commits.send_to(to, cx);
-        cx.ask(to, id, &call);
+        self.send_call(to, id, call, cx);
     }
 
     /// Handles the reply to a request of an operation or a proposer. Only a reply to the latest

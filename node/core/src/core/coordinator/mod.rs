@@ -5,10 +5,11 @@
 //! go to the proposer of their key ([`serial`]). One of the replicas may be this node's own, which
 //! the coordinator calls directly. It stores nothing. Background jobs have their operations carried
 //! out here, too ([`own`]). Concurrent reads of one key share [`rounds`]. A [`batch`] takes many
-//! plain operations in one flight.
+//! plain operations in one flight. The calls of single ones leave in [`bundles`].
 
 mod admission;
 mod batch;
+mod bundles;
 mod cells;
 mod decoding;
 mod drive;
@@ -141,6 +142,7 @@ pub(crate) struct Coordinator {
     pub(crate) job_turns: job_turns::JobTurns,
     acceptors: serial::Acceptors,
     commits: serial::CommitBatches,
+    bundles: bundles::Bundles,
     quotas: Quotas,
     transactions: transactions::Transactions,
     vouched: vouching::Vouched,
@@ -167,6 +169,7 @@ impl Coordinator {
             job_turns: job_turns::JobTurns::default(),
             acceptors: serial::Acceptors::default(),
             commits: serial::CommitBatches::default(),
+            bundles: Default::default(),
             quotas: Quotas::default(),
             transactions: Default::default(),
             vouched: Default::default(),

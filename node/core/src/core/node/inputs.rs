@@ -1,6 +1,7 @@
 //! What a node does around its inputs, once for each or for a whole group.
 
 use dunlin_protocol::message::{ClientRequest, PeerRequest};
+use dunlin_protocol::register::RegisterRequest;
 use dunlin_protocol::{Millis, Now, Operation, Tick};
 use dunlin_storage::KeyRef;
 
@@ -21,9 +22,19 @@ impl Node {
 
     /// Handles steps of operations that have arrived together, in order, and empties the list.
     /// Their keys are looked up in one pass. Each step has its own result, and waits for no other.
-    pub(crate) fn handle_group(&mut self, now: Now, group: &mut Vec<Input>, out: &mut dyn Outbox) {
+    #[doc(hidden)]
+    pub fn handle_group(&mut self, now: Now, group: &mut Vec<Input>, out: &mut dyn Outbox) {
         debug_assert!(group.iter().all(is_routine));
-        if group.len() >= LEAST_PREFETCHED {
+        let is_bundle = |it: &Input| {
+            matches!(
+                it,
+                Input::PeerRequest {
+                    request: PeerRequest::Calls(_),
+                    ..
+                }
+            )
+        };
+        if group.len() >= LEAST_PREFETCHED || group.iter().any(is_bundle) {
             self.prefetch(group);
         }
         let mut inputs = group.drain(..);
@@ -77,10 +88,23 @@ impl Node {
                         add(keyspace, partition, key.as_bytes());
                     }
                 }
+                Input::PeerRequest {
+                    request: PeerRequest::Calls(calls),
+                    ..
+                } => {
+                    // Plain writes get a pass of their own.
+                    for call in calls.iter().map(|it| &it.message) {
+                        if !matches!(call.request, RegisterRequest::Write { .. }) {
+                            add(call.keyspace, call.partition, call.key.as_bytes());
+                        }
+                    }
+                }
                 _ => {}
             }
         }
-        store.engine.touch_many(&keys);
+        if keys.len() >= LEAST_PREFETCHED {
+            store.engine.touch_many(&keys);
+        }
     }
 
     /// Reads the time of an input, and routes it.
@@ -103,6 +127,7 @@ impl Node {
     /// Does what any input may have made necessary.
     fn conclude(&mut self, moment: Moment, out: &mut dyn Outbox) {
         let now = moment.own;
+        self.send_bundles(moment.cluster, out);
         self.gossip.serve_timekeeper(now, out);
         if self.replica.audit.lacks_chunks() || self.machines.jobs.chunks.is_wanted() {
             let wall = self.time(now);
@@ -132,6 +157,7 @@ impl Node {
             let wall = self.time(now);
             self.advance_feed(Now { wall, ..now }, out);
         }
+        self.send_bundles(moment.cluster, out);
         let is_awaited = self.feed.waits_for_log() || self.machines.jobs.catch_up.waits_for_log();
         self.replica.release_commits(is_awaited);
         while let Some(read) = self.replica.reads.pop() {

@@ -2,6 +2,7 @@
 
 mod activity;
 mod auto_remove;
+mod bundles;
 mod computations;
 mod damage;
 mod feed;
@@ -406,8 +407,9 @@ impl Node {
                 self.moment = None;
                 self.confirm_clock(now);
             }
-            self.with_machines(judging, out, |machines, cx| {
-                machines.take_reply(from, id, reply.body, cx);
+            self.with_machines(judging, out, |machines, cx| match reply.body {
+                PeerReplyBody::Votes(votes) => machines.take_votes(from, votes, cx),
+                body => machines.take_reply(from, id, body, cx),
             });
         }
         // If the reply has brought the topology, there is no need to ask for it.

@@ -140,6 +140,9 @@ impl Node {
                 self.hear_epoch(judging, from, epoch, out);
                 Some((asker, answer))
             }
+            PeerRequest::Calls(calls) => {
+                return self.serve_calls((now, judging), from, to, calls, out);
+            }
             PeerRequest::Commits(commits) => {
                 for call in commits.into_calls().filter(|_| self.gossip.is_founded()) {
                     self.replica

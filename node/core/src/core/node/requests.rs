@@ -404,15 +404,6 @@ impl Node {
         );
     }
 
-    /// Sends the replies for which the log is now durable.
-    pub(super) fn release(&mut self, now: Now, out: &mut dyn Outbox) {
-        while let Some((answered, since)) = self.replica.release() {
-            self.tracer
-                .waited(answered.0, SpanKind::Sync, since, now.tick);
-            self.deliver(now, answered, out);
-        }
-    }
-
     /// Resumes what waited for a read.
     pub(super) fn read_done(&mut self, now: Now, done: ReadDone, out: &mut dyn Outbox) {
         if let Some((asker, since)) = done.waiter() {
@@ -458,16 +449,11 @@ impl Node {
     }
 
     /// Gives a reply of the replica to whoever asked.
-    fn deliver(&mut self, now: Now, (asker, body): Answered, out: &mut dyn Outbox) {
+    pub(super) fn deliver(&mut self, now: Now, (asker, body): Answered, out: &mut dyn Outbox) {
         match asker {
             Asker::Peer(to) => self.reply_peer(now, to, body, out),
             Asker::Client(to) => self.reply_page(now, to, body, out),
-            Asker::Own(id) => {
-                self.peers.avoidance.replied(self.id, id, &body, now.tick);
-                self.tracer.replied(self.id, RequestId(id), &body, now.tick);
-                let (id, reply) = (RequestId(id), body.into());
-                self.with_machines(now, out, |_, cx| cx.dispatch.push_reply(id, reply));
-            }
+            Asker::Own(_) => self.with_machines(now, out, |_, cx| cx.take_own((asker, body))),
         }
     }
 }

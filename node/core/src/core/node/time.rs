@@ -33,6 +33,7 @@ pub(super) fn is_routine(input: &Input) -> bool {
         Input::PeerRequest { request, .. } => matches!(
             request,
             PeerRequest::Register(_)
+                | PeerRequest::Calls(_)
                 | PeerRequest::Commits(_)
                 | PeerRequest::Operate(_)
                 | PeerRequest::OperateAt(..)

@@ -9,6 +9,7 @@ mod abandoned;
 mod apply;
 mod batch;
 mod bulk;
+mod bundle;
 mod carry_out;
 mod cold_read;
 mod collector;
@@ -272,6 +273,7 @@ impl Replica {
             | PeerRequest::Time
             | PeerRequest::Outage(_)
             | PeerRequest::Commits(_)
+            | PeerRequest::Calls(_)
             | PeerRequest::Change(_)
             | PeerRequest::OperateAt(..)
             | PeerRequest::Settle(_)

@@ -2,9 +2,9 @@
 
 use std::collections::VecDeque;
 
-use dunlin_protocol::message::{PeerReplyBody, RegisterCall, RepairReply};
+use dunlin_protocol::message::{PeerReplyBody, RegisterCall, RepairReply, Vote};
 use dunlin_protocol::register::RegisterReply;
-use dunlin_protocol::{Ballot, Mark, Stamp, Status, Tick};
+use dunlin_protocol::{Mark, Status, Tick};
 use dunlin_storage::{Engine, Position};
 
 use super::{Answered, Asker, fits, refuse};
@@ -16,26 +16,23 @@ type Waiting = (Asker, Body, Option<Charge>, Tick);
 /// The body of a reply in little space, because one that arrives out of order shifts those after
 /// it. The votes for writes and proposals need no allocation.
 enum Body {
-    Written(Stamp),
-    Accepted(Ballot),
+    Vote(Vote),
     Other(Box<PeerReplyBody>),
 }
 
 impl Body {
     #[inline]
     fn pack(body: PeerReplyBody) -> Self {
-        match body {
-            PeerReplyBody::Register(RegisterReply::Written { stamp }) => Self::Written(stamp),
-            PeerReplyBody::Register(RegisterReply::Accepted { ballot }) => Self::Accepted(ballot),
-            body => Self::Other(Box::new(body)),
+        match &body {
+            PeerReplyBody::Register(reply) if let Some(vote) = Vote::of(reply) => Self::Vote(vote),
+            _ => Self::Other(Box::new(body)),
         }
     }
 
     #[inline]
     fn unpack(self) -> PeerReplyBody {
         match self {
-            Self::Written(stamp) => PeerReplyBody::Register(RegisterReply::Written { stamp }),
-            Self::Accepted(ballot) => PeerReplyBody::Register(RegisterReply::Accepted { ballot }),
+            Self::Vote(vote) => PeerReplyBody::Register(vote.into()),
             Self::Other(body) => *body,
         }
     }

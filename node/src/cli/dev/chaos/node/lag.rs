@@ -175,6 +175,7 @@ fn replication(input: &Input) -> Option<(Option<NodeId>, usize)> {
         },
         Input::PeerRequest { from, request, .. } => Some(Some(*from)).zip(match request {
             PeerRequest::Register(call) => write_len(call),
+            PeerRequest::Calls(calls) => calls.iter().map(|it| write_len(&it.message)).sum(),
             PeerRequest::Commits(_) => Some(0),
             PeerRequest::Batch(call) if call.is_write() => Some(call.byte_len()),
             _ => None,
