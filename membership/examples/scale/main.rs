@@ -2,7 +2,7 @@
 //! docs/scale.md shows the result.
 //!
 //! ```text
-//! cargo run --release -p dunlin-membership --example scale -- 100 400 1600 > scale.txt
+//! cargo run -r -F examples -p dunlin-membership --example scale -- 100 400 1600 > scale.txt
 //! python3 membership/examples/scale/plot.py < scale.txt > docs/scale.svg
 //! ```
 

@@ -4,7 +4,7 @@
 //! is compared with a model in memory, while the engine runs and after each of many orderly and
 //! abrupt ends.
 //!
-//! `cargo run --release -p dunlin-storage --example soak -- --minutes 10 [--seed N] [--dir DIR]`.
+//! `cargo run --release -F examples -p dunlin-storage --example soak -- --minutes 10`.
 //! The exit code is 0 if everything was right. Without `--dir` the data are in a temporary
 //! directory, which stays if something was wrong.
 
@@ -23,7 +23,7 @@ use crate::round::Totals;
 /// How long the engine runs in each round.
 const ROUND: Duration = Duration::from_secs(6);
 
-const HELP: &str = "cargo run --release -p dunlin-storage --example soak -- [OPTIONS]
+const HELP: &str = "cargo run --release -F examples -p dunlin-storage --example soak -- [OPTIONS]
 
   --minutes M    how long (1)
   --seed N       what the operations are drawn from (1)
