@@ -6,8 +6,9 @@ use dunlin_protocol::{Level, Operation, Status};
 use super::batches::upgraded;
 use super::net::{Body, Message, Net, increment, put, read, value};
 
+/// A bundle has the id of none of its calls, or a slow link would drop all of them with that one.
 fn is_bundle(message: &Message) -> bool {
-    matches!(message.body, Body::Request(_, PeerRequest::Calls(_)))
+    matches!(message.body, Body::Request(0, PeerRequest::Calls(_)))
 }
 
 fn puts(keys: &[&str]) -> Vec<Operation> {

@@ -3,7 +3,7 @@
 
 use dunlin_protocol::message::{Bundled, MAX_BUNDLED, PeerRequest, RegisterCall};
 use dunlin_protocol::register::RegisterRequest::{Accept, Fast, Prepare, Write};
-use dunlin_protocol::{NodeId, Tick, Version};
+use dunlin_protocol::{NodeId, Version};
 
 use super::{Context, Coordinator, RequestId};
 use crate::core::replica::{Asker, record_of};
@@ -25,8 +25,6 @@ struct Bundle {
     to: NodeId,
     calls: Vec<Bundled<RegisterCall>>,
     bytes: usize,
-    /// The call that times out last. A slow link drops the frame only together with that one.
-    last: (Tick, RequestId),
 }
 
 /// Returns the size of a call that may be bundled. Reads are not, because they wait for no sync.
@@ -70,13 +68,11 @@ impl Coordinator {
                 to,
                 calls: spare.pop().unwrap_or_default(),
                 bytes: 0,
-                last: (Tick(0), id),
             });
             open.len() - 1
         });
-        let (bundle, flight) = (&mut open[at], self.flights.get(&id.number()));
-        let deadline = flight.map_or(Tick::NEVER, |it| it.deadline);
-        (bundle.last, bundle.bytes) = (bundle.last.max((deadline, id)), bundle.bytes + len);
+        let bundle = &mut open[at];
+        bundle.bytes += len;
         if let PeerRequest::Register(call) = request {
             bundle.calls.push(Bundled::new(id.0, call));
         }
@@ -109,7 +105,7 @@ impl Coordinator {
             now.into_iter().for_each(|it| cx.take_own(it));
         } else if calls.len() > 1 {
             let request = PeerRequest::Calls(calls);
-            let is_sent = cx.out.request(to, bundle.last.1.0, &request);
+            let is_sent = cx.out.request(to, RequestId::UNHEEDED.0, &request);
             let PeerRequest::Calls(sent) = request else {
                 unreachable!("it was just made");
             };

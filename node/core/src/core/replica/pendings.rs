@@ -87,7 +87,9 @@ impl Pendings {
                     since,
                     ..fresh(now)
                 };
-                self.insert(hash, (unit, key.clone()), waiting);
+                // A clone would keep the memory of its whole bundle.
+                let key = Key::new(key.as_bytes().to_vec()).expect("it is a key");
+                self.insert(hash, (unit, key), waiting);
             }
         }
     }

@@ -219,10 +219,14 @@ impl SendQueue {
         Ok(waiting.len() - before)
     }
 
+    /// Whether requests may wait for long. A short queue is sent soon anyway.
+    pub(super) fn is_long(&self) -> bool {
+        self.len() > WRITE_BYTES
+    }
+
     /// Notes that the last `len` bytes are a request, which may be [abandoned](Self::abandon).
     pub(super) fn note_request(&self, id: u64, len: usize) {
-        // A short queue is sent soon anyway.
-        if self.len() > WRITE_BYTES {
+        if self.is_long() {
             self.abandoned.borrow_mut().note(id, self.len() - len, len);
         }
     }

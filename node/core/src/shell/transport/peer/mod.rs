@@ -126,6 +126,16 @@ impl PeerLink {
         if self.small.len() >= MAX_REQUEST_BYTES || request.opcode().since() > self.version {
             return false;
         }
+        if let PeerRequest::Calls(calls) = request
+            && self.small.is_long()
+        {
+            // Only a call with a frame of its own can be abandoned. One that does not fit is lost.
+            for call in calls {
+                let alone = PeerRequest::Register(call.message.clone());
+                self.request(call.request_id, &alone, None);
+            }
+            return true;
+        }
         let write = |out: &mut Outgoing| request.write(out, request_id);
         let pushed = self.small.push(|out| match parent {
             Some(parent) => parent.announce(out, self.version, write),
