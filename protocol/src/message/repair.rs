@@ -68,6 +68,9 @@ pub struct Notice {
     pub is_full: bool,
     /// The requests that it got in the last second, for keyspaces with a request quota.
     pub demand: Vec<(KeyspaceId, u64)>,
+    /// It was rolled back, and some member has not run since. Needs version 5.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_rolled_back: bool,
 }
 
 /// The reply to the [`RepairRequest`] of the same name.

@@ -228,6 +228,24 @@ fn copies_from_different_moments_never_give_one_epoch_two_topologies() {
 }
 
 #[test]
+fn a_node_that_had_never_started_waits_after_a_rollback_too() {
+    cluster().run(async |net| {
+        let new = net.add_node().await?;
+        net.crash(new);
+        assert!(net.files(new).iter().all(|(name, _)| name != "LIVES"));
+        let client = roll_back_to_staggered_copies(&net).await?;
+        net.restart(new);
+        for _ in 0..2 {
+            let refused = client.create_keyspace("fresh", &[]).await;
+            assert!(refused.is_err(), "it waits");
+        }
+        let status = client.status_of(NodeId(new as u64), SECOND).await?;
+        assert!(status.reason.contains("waits for node 3"));
+        Ok(())
+    });
+}
+
+#[test]
 fn a_later_copy_does_not_undo_the_recovery_that_gave_it_up() {
     cluster().run(async |net| {
         let client = roll_back_to_staggered_copies(&net).await?;

@@ -3,9 +3,10 @@
 
 use std::sync::Arc;
 
-use dunlin_client::{Client, NodeId};
+use dunlin_client::{Client, Error, NodeId};
 use dunlin_protocol::message::Joining;
-use dunlin_protocol::{Change, ClusterSetting, Member, Topology};
+use dunlin_protocol::phrase::AWAITS_COPIES;
+use dunlin_protocol::{Change, ClusterSetting, Member, Status, Topology};
 
 use super::invitations::{Purpose, claim};
 use super::members::{CHANGE_TIMEOUT, decide};
@@ -21,6 +22,9 @@ pub async fn enrol(client: &Client, joining: &Joining) -> Result<(NodeId, String
     let purpose = claim(client, joining, now).await?;
     let joined = |topology: &Topology| find(topology, joining);
     let topology = client.refresh_topology().await?;
+    if joined(&topology).is_none() && !matches!(purpose, Purpose::Renew(_)) {
+        check_rollback(client).await?;
+    }
     let node = match (joined(&topology), purpose) {
         (_, Purpose::Renew(node)) => {
             let member = topology.member(node).map(|m| m.id);
@@ -46,6 +50,19 @@ pub async fn enrol(client: &Client, joining: &Joining) -> Result<(NodeId, String
         }
     };
     Ok((node, certify(client, node, joining).await?))
+}
+
+/// Fails while changes wait after a rollback. The machine would give up before the join does.
+async fn check_rollback(client: &Client) -> Result<(), Error> {
+    let message = client.status().await?.reason;
+    if !message.contains(AWAITS_COPIES) {
+        return Ok(());
+    }
+    Err(Error::Refused {
+        status: Status::PreconditionFailed,
+        message: format!("{message}. Then repeat this command"),
+        counts: Default::default(),
+    })
 }
 
 /// Enrols a node that runs on the same machine as the member `first`, or finds that it is a member.

@@ -200,6 +200,12 @@ impl Peers {
         self.notices.get(&node).map(|it| &it.1)
     }
 
+    /// Whether another node says that it waits for members after a rollback.
+    pub(crate) fn reports_rollback(&self) -> bool {
+        let mut notices = self.notices.iter();
+        notices.any(|(node, (_, notice))| *node != self.me && notice.is_rolled_back)
+    }
+
     /// Whether a node is alive, and its disk has neither failed nor hangs.
     pub(crate) fn is_working(&self, node: NodeId) -> bool {
         self.is_alive(node) && self.notice_of(node).is_none_or(|it| !it.is_stuck)

@@ -39,7 +39,8 @@ impl Gossip {
     /// Returns the members whose copies may hold a later topology, because they have not run since
     /// a rollback, or because their topology has not arrived yet.
     pub(crate) fn unmet_since_rollback(&mut self, peers: &Peers) -> BTreeSet<NodeId> {
-        if !self.lives.is_rolled_back() {
+        // A node that had never started before its copy was made cannot tell by itself.
+        if !self.lives.is_rolled_back() && !peers.reports_rollback() {
             return BTreeSet::new();
         }
         let topology = self.placement().topology();
@@ -52,7 +53,7 @@ impl Gossip {
         let members = topology.members.iter().map(|it| it.id);
         let started = members.filter(|it| !topology.newcomers.contains_key(it));
         let unmet = BTreeSet::from_iter(started.filter(is_unmet));
-        if unmet.is_empty() {
+        if unmet.is_empty() && self.lives.is_rolled_back() {
             self.lives.end_rollback();
         }
         unmet

@@ -426,8 +426,8 @@ impl Node {
         self.with_machines(judging, out, Machines::handle_timeout);
         if self.next_round() <= now.tick {
             self.shedding.handle_round(now.tick);
-            self.send_notice(judging, out);
             self.machines.jobs.topology.unmet = self.gossip.unmet_since_rollback(&self.peers);
+            self.send_notice(judging, out);
             self.with_machines(judging, out, Machines::handle_round);
             self.heal(judging, out);
             self.inspect(judging, out);

@@ -210,7 +210,9 @@ impl Node {
         let stall = self.stall(now.tick).max(self.unstored.age(now.tick));
         notice.is_stuck = engine.is_poisoned() || stall >= LAGGING_AFTER;
         notice.is_full = engine.is_disk_full();
+        let is_rolled_back = self.gossip.lives.is_rolled_back();
         self.with_coordinator(now, out, |coordinator, cx| {
+            notice.is_rolled_back = is_rolled_back && cx.has_version(Version::UPKEEP);
             notice.demand = coordinator.share_quotas(cx);
             if cx.has_version(Version::OVERLOAD) && cx.peers.note(cx.me, notice.clone(), now.tick) {
                 let request = PeerRequest::Repair(RepairRequest::Notice(notice));

@@ -503,7 +503,7 @@ impl Reconfigurer {
         if let Some(refusal) = renames::refuse_name(&wanted.task, &whole, cx) {
             return self.end_change(refusal, cx);
         }
-        let plan = Plan::new(whole, wanted, self.awaited_copies(), cx);
+        let plan = Plan::new(whole, wanted, self.obstacle(cx), cx);
         self.step = Step::Computing(cx.placement.epoch(), condition);
         self.computation = Some(Computation::new(|| Product::Planned(plan.compute())));
     }

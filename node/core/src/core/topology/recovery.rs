@@ -50,6 +50,16 @@ impl Reconfigurer {
         ))
     }
 
+    /// Explains why this node proposes nothing, if so. A new one may not have heard of a rollback.
+    pub(super) fn obstacle(&self, cx: &Context<'_>) -> Option<String> {
+        let topology = cx.placement.topology();
+        let is_new = |node| topology.newcomers.contains_key(&node);
+        let mut members = topology.members.iter().map(|it| it.id);
+        let leaves_it = is_new(cx.me) && members.any(|it| !is_new(it) && !cx.peers.is_alive(it));
+        let why = "this node is new, and leaves changes to the others while a member is down";
+        (self.awaited_copies()).or_else(|| leaves_it.then(|| why.to_owned()))
+    }
+
     /// Announces this node's salvage of these partitions, unless that waits already.
     pub(crate) fn want_salvage(&mut self, partitions: Vec<Moving>, cx: &mut JobContext<'_, '_>) {
         if !(self.wanted.iter()).any(|it| matches!(it.task, Task::Salvage(_))) {
