@@ -345,6 +345,31 @@ fn three_nodes_keep_what_they_acknowledge_over_restarts() {
 }
 
 #[test]
+fn nodes_that_have_all_moved_find_each_other() {
+    run(async {
+        let mut cluster = Cluster::new(2);
+        let mut configs = [0, 1].map(|index| cluster.config(index));
+        for is_moved in [false, true] {
+            if is_moved {
+                let moved = Cluster::new(2);
+                (cluster.addresses, cluster.sockets) = (moved.addresses, moved.sockets);
+                let addresses = cluster.addresses.iter().map(SocketAddr::to_string);
+                let addresses = Vec::from_iter((1..).map(NodeId).zip(addresses));
+                for config in &mut configs {
+                    config.moved.clone_from(&addresses);
+                }
+            }
+            let nodes = [0, 1].map(|index| cluster.start_bound(index, &configs[index]));
+            let outcome = ask(&mut cluster.asker(0).await, &put("k", "v", Level::All)).await;
+            assert_eq!(outcome.status, Status::Ok, "{outcome:?}");
+            for node in nodes {
+                node.stop().await;
+            }
+        }
+    });
+}
+
+#[test]
 fn a_node_that_lost_its_directory_serves_nothing_and_ends() {
     run(async {
         let mut cluster = Cluster::new(3);

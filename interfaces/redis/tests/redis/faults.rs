@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use dunlin_client::{Consistency, KeyspaceSettings, RegionSettings, Serial};
+use dunlin_client::{Consistency, KeyspaceSettings, Level, RegionSettings, Serial};
 use dunlin_sim::{Cluster, Fault};
 
 use crate::{ask, check, connect, simulate};
@@ -80,6 +80,26 @@ fn deletes_find_a_key_that_the_near_replica_lacks() {
                 None
             );
         }
+        Ok(())
+    });
+}
+
+#[test]
+fn a_session_reads_no_key_that_it_has_flushed() {
+    let (eu, far) = ("eu-west-1", "ap-southeast-1");
+    let cluster = Cluster::new(3).regions([eu, far]);
+    cluster.steady().seeds(0..1).run(async |net| {
+        let (client, stale) = (net.client_in(far).await?, net.nodes_in(far)[0]);
+        client.put("a", "1").consistency(Level::All).await?;
+        let [flusher, other] = &mut [(); 2].map(|()| connect(&client, |_| ()));
+        net.crash(stale);
+        net.sleep(Duration::from_secs(5)).await;
+        check(flusher, "DUNLIN.LEVEL session => +OK\nFLUSHDB => +OK").await;
+        net.cut_off(far);
+        net.restart(stale);
+        net.sleep(Duration::from_secs(20)).await;
+        check(other, "DUNLIN.LEVEL session => +OK\nGET a => 1").await;
+        assert_ne!(ask(flusher, "GET a").await, "1");
         Ok(())
     });
 }

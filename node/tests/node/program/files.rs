@@ -129,3 +129,27 @@ fn neither_a_closed_pipe_nor_ctrl_c_misreports_writes() {
     dev.resume(2);
     dev.stop();
 }
+
+#[test]
+fn ctrl_c_stores_no_input_that_it_has_cut() {
+    let home = Home::new();
+    let dev = home.dev(1);
+    // More than a pipe holds and `import` samples, so the command has connected when it is written.
+    let row = format!("other,{}\n", "x".repeat(1 << 10));
+    let rows = |count| format!("key,value\n{}k,trunc", row.repeat(count));
+    for (line, count) in [("put k -", 200), ("import - --format csv", 3_000)].repeat(3) {
+        let mut program = home.program();
+        program.args(line.split(' ')).stdin(Stdio::piped());
+        program.stdout(Stdio::piped()).stderr(Stdio::piped());
+        let mut running = program.spawn().expect("it starts");
+        let mut stdin = running.stdin.take().expect("piped");
+        stdin.write_all(rows(count).as_bytes()).expect("it reads");
+        // A terminal's Ctrl-C also ends the writer of the pipe.
+        kill_process(pid(running.id()), Signal::INT).expect("it runs");
+        drop(stdin);
+        let ended = Ran::from(running.wait_with_output().expect("it ends"));
+        assert!(ended.err.contains("interrupted"), "{line}: {}", ended.err);
+        home.dunlin("get k").expect(3);
+    }
+    dev.stop();
+}

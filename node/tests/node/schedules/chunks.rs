@@ -142,6 +142,17 @@ impl Net {
         count
     }
 
+    pub(super) fn damage_first_chunk(&self, node: usize, upload: &Upload) {
+        let (disk, chunk) = (&self.disks[node], &upload.value[..CHUNK_LEN as usize]);
+        let mut places = disk.names().into_iter().filter_map(|name| {
+            let bytes = disk.contents(&name)?;
+            let at = bytes.windows(chunk.len()).position(|part| part == chunk)?;
+            Some((name, at as u64))
+        });
+        let (name, at) = places.next().expect("the chunk is on the disk");
+        disk.flip_bit(&name, 8 * (at + 100));
+    }
+
     /// Lets the collector run for a time.
     pub(super) fn collect(&mut self, millis: u64) {
         (0..=millis / 10).for_each(|_| self.pass(10));
@@ -443,18 +454,8 @@ fn a_damaged_chunk_is_fetched_again() {
     net.upload(&upload);
     net.operate(0, upload.finish(Level::All));
     let replica = net.replicas("k")[0];
-    let disk = net.disks[replica].clone();
     let chunk = &upload.value[..CHUNK_LEN as usize];
-    let damage = || {
-        let mut places = disk.names().into_iter().filter_map(|name| {
-            let bytes = disk.contents(&name)?;
-            let at = bytes.windows(chunk.len()).position(|part| part == chunk)?;
-            Some((name, at as u64))
-        });
-        let (name, at) = places.next().expect("the chunk is on the disk");
-        disk.flip_bit(&name, 8 * (at + 100));
-    };
-    damage();
+    net.damage_first_chunk(replica, &upload);
     for _ in 0..2 {
         let found = net.operate(replica, upload.read_chunk(0));
         assert_eq!(value_of(&found), Some(chunk), "{}", found.message);

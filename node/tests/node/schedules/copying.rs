@@ -4,15 +4,18 @@ use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
 use std::rc::Rc;
 
-use dunlin_node::Input;
-use dunlin_protocol::message::{PeerReply, PeerReplyBody, PeerRequest};
+use dunlin_membership::Founders;
+use dunlin_node::{Input, Standing};
+use dunlin_protocol::message::{PeerReply, PeerReplyBody, PeerRequest, RepairRequest};
 use dunlin_protocol::register::{RegisterReply, RegisterRequest, Want};
 use dunlin_protocol::{
-    Change, Epoch, KeyspaceId, Level, Millis, NodeId, Operation, Setting, Stamp, Status,
+    Change, Epoch, KeyspaceId, Level, Millis, NodeId, Operation, Partitioning, Setting, Stamp,
+    Status,
 };
 use dunlin_storage::KeyRef;
 
 use super::chunks::Upload;
+use super::expiry::upgrade;
 use super::net::{Body, Message, Net, newcomer, put, read, value};
 
 /// A page does not show values of this length. They are fetched one by one.
@@ -365,4 +368,38 @@ fn copy_ends_although_one_replica_is_always_busy() {
         net.run();
     }
     assert!(!net.moves(new));
+}
+
+#[test]
+fn an_outage_during_a_join_does_not_get_all_empty_partitions_copied() {
+    let mut net = Net::with(3, |config| {
+        let founders = Founders {
+            name: "many".into(),
+            members: config.standing.topology.members.clone(),
+            partitioning: Partitioning::new(10).expect("a partitioning"),
+        };
+        config.standing = Standing::new(config.node, founders.draft(3).expect("a topology"));
+    });
+    upgrade(&mut net);
+    net.hold(|m| {
+        use PeerRequest::{Repair, Scan};
+        matches!(
+            m.body,
+            Body::Request(_, Repair(RepairRequest::Occupied(_)) | Scan(_))
+        )
+    });
+    let new = net.join(0, Some(2));
+    net.pass_seconds(20);
+    net.held.clear();
+    let scanned = Rc::new(RefCell::new(BTreeSet::new()));
+    let noted = scanned.clone();
+    net.hold(move |m| {
+        if let Body::Request(_, PeerRequest::Scan(page)) = &m.body {
+            noted.borrow_mut().insert(page.first);
+        }
+        false
+    });
+    net.settle(new);
+    let scanned = scanned.borrow().len();
+    assert!((1..512).contains(&scanned), "{scanned} partitions");
 }

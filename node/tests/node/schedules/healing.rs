@@ -3,6 +3,8 @@
 use dunlin_protocol::message::{Health, PeerRequest};
 use dunlin_protocol::{Change, KeyspaceId, Level, NodeId, PartitionId, Status};
 
+use super::batches::upgraded;
+use super::chunks::Upload;
 use super::keyspaces::within;
 use super::net::{Body, Net, put, read, value};
 
@@ -259,4 +261,21 @@ fn refusal_counts_the_replicas_that_are_too_few() {
         let counts = (refused.counts.need, refused.counts.alive);
         assert_eq!(counts, (2, 1), "{}", refused.message);
     }
+}
+
+#[test]
+fn a_chunk_that_all_sources_have_lost_comes_from_the_fallback() {
+    let mut net = upgraded(3);
+    let upload = Upload::new(&net, "k", 1, 2500);
+    net.upload(&upload);
+    assert_eq!(net.operate(0, upload.finish(Level::All)).status, Status::Ok);
+    for source in [0, 1] {
+        net.damage_first_chunk(source, &upload);
+    }
+    let partition = net.partition("k");
+    net.engines[2].mark_suspect(partition).expect("marked");
+    net.pass_seconds(5);
+    net.settle(0);
+    assert_eq!(net.health(2).0, Health::Ready);
+    assert!(net.value_of(&upload) == Some(upload.value));
 }

@@ -208,3 +208,15 @@ fn bundles_are_what_they_were() {
         PeerReply::read,
     );
 }
+
+#[test]
+fn the_notice_of_a_rollback_is_what_it_was() {
+    let mut notice = dunlin_protocol::message::Notice::default();
+    notice.is_rolled_back = true;
+    check(
+        (GOLDEN, "RolledBackNotice"),
+        &[PeerRequest::Repair(RepairRequest::Notice(notice))],
+        PeerRequest::write,
+        PeerRequest::read,
+    );
+}
