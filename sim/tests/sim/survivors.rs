@@ -246,6 +246,23 @@ fn a_node_that_had_never_started_waits_after_a_rollback_too() {
 }
 
 #[test]
+fn a_node_that_has_met_all_since_a_rollback_does_not_wait_again() {
+    cluster().run(async |net| {
+        roll_back_to_staggered_copies(&net).await?;
+        net.crash(2);
+        net.restart(3);
+        net.sleep(8 * SECOND).await;
+        // Node 2 never meets node 3, and says that it still waits.
+        [1, 3].into_iter().for_each(|node| net.crash(node));
+        net.sleep(SECOND).await;
+        (1..=2).for_each(|node| net.restart(node));
+        net.sleep(8 * SECOND).await;
+        net.client().await?.create_keyspace("fresh", &[]).await?;
+        Ok(())
+    });
+}
+
+#[test]
 fn a_later_copy_does_not_undo_the_recovery_that_gave_it_up() {
     cluster().run(async |net| {
         let client = roll_back_to_staggered_copies(&net).await?;

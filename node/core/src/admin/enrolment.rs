@@ -2,15 +2,16 @@
 //! the machine then does it for its further nodes.
 
 use std::sync::Arc;
+use std::time::Duration;
 
-use dunlin_client::{Client, Error, NodeId};
+use dunlin_client::{Client, ClusterStatus, Error, NodeId};
 use dunlin_protocol::message::Joining;
 use dunlin_protocol::phrase::AWAITS_COPIES;
 use dunlin_protocol::{Change, ClusterSetting, Member, Status, Topology};
 
 use super::invitations::{Purpose, claim};
 use super::members::{CHANGE_TIMEOUT, decide};
-use super::statuses::{ANSWER_TIMEOUT, is_alive, report};
+use super::statuses::{ANSWER_TIMEOUT, Statuses, is_alive, report};
 use super::{AdminError, issuer};
 
 /// Enrols an invited machine, or finds that it is a member. Returns its id and its certificate.
@@ -23,7 +24,7 @@ pub async fn enrol(client: &Client, joining: &Joining) -> Result<(NodeId, String
     let joined = |topology: &Topology| find(topology, joining);
     let topology = client.refresh_topology().await?;
     if joined(&topology).is_none() && !matches!(purpose, Purpose::Renew(_)) {
-        check_rollback(client).await?;
+        Box::pin(check_rollback(client)).await?;
     }
     let node = match (joined(&topology), purpose) {
         (_, Purpose::Renew(node)) => {
@@ -52,17 +53,23 @@ pub async fn enrol(client: &Client, joining: &Joining) -> Result<(NodeId, String
     Ok((node, certify(client, node, joining).await?))
 }
 
-/// Fails while changes wait after a rollback. The machine would give up before the join does.
-async fn check_rollback(client: &Client) -> Result<(), Error> {
-    let message = client.status().await?.reason;
-    if !message.contains(AWAITS_COPIES) {
+/// Fails while all nodes wait after a rollback. The machine would give up before the join does.
+async fn check_rollback(client: &Client) -> Result<(), AdminError> {
+    let waits = |status: &ClusterStatus| status.reason.contains(AWAITS_COPIES);
+    if !waits(&client.status().await?) {
+        return Ok(());
+    }
+    // The wait may have just ended, which a node notices within a second.
+    tokio::time::sleep(Duration::from_millis(1_500)).await;
+    let statuses = Statuses::ask(client, client.status().await?, ANSWER_TIMEOUT).await?;
+    if !waits(&statuses.seen) || !statuses.answering().all(waits) {
         return Ok(());
     }
     Err(Error::Refused {
         status: Status::PreconditionFailed,
-        message: format!("{message}. Then repeat this command"),
+        message: format!("{}. Then repeat this command", statuses.seen.reason),
         counts: Default::default(),
-    })
+    })?
 }
 
 /// Enrols a node that runs on the same machine as the member `first`, or finds that it is a member.

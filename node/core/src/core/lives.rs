@@ -39,6 +39,9 @@ pub struct Lives {
     /// releases ignore and drop the field.
     #[serde(default)]
     is_rolled_back: bool,
+    /// Whether this node has met all members since then, even if others still wait.
+    #[serde(default)]
+    has_met_all: bool,
     /// The life of each member before the one in `seen`.
     #[serde(skip)]
     earlier: BTreeMap<NodeId, Life>,
@@ -181,9 +184,13 @@ impl Lives {
         self.is_rolled_back
     }
 
+    pub(crate) fn has_met_all(&self) -> bool {
+        self.has_met_all
+    }
+
     /// Notes that all members have run since the rollback.
     pub(crate) fn end_rollback(&mut self) {
-        (self.is_rolled_back, self.unkept) = (false, Unkept::Life);
+        (self.is_rolled_back, self.has_met_all, self.unkept) = (false, true, Unkept::Life);
     }
 
     /// Encodes what is known if it has to be stored now.

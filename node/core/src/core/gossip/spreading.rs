@@ -40,7 +40,8 @@ impl Gossip {
     /// a rollback, or because their topology has not arrived yet.
     pub(crate) fn unmet_since_rollback(&mut self, peers: &Peers) -> BTreeSet<NodeId> {
         // A node that had never started before its copy was made cannot tell by itself.
-        if !self.lives.is_rolled_back() && !peers.reports_rollback() {
+        let is_told = peers.reports_rollback() && !self.lives.has_met_all();
+        if !self.lives.is_rolled_back() && !is_told {
             return BTreeSet::new();
         }
         let topology = self.placement().topology();
