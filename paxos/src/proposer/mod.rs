@@ -530,7 +530,11 @@ impl Proposer {
             return self.begin(cx);
         }
         Mark::ProposerBacksOff.meet();
-        let delay: Duration = self.backoff.next(self.round_trips.0);
+        let delay = if self.is_outbid {
+            self.backoff.after_loss(self.round_trips.0, cx.now.tick)
+        } else {
+            self.backoff.next(self.round_trips.0)
+        };
         self.begin_round(cx, State::BackOff);
         self.timer = cx.now.tick + delay;
     }
