@@ -105,7 +105,7 @@ async def _update_many(db: AsyncClient, items: list[Fields], **options: Any) -> 
         return {"get": old, "append": (old or b"") + item.get("value", b"")}.get(item["op"])
 
     keys = [it["key"] for it in items]
-    await db.update_many(keys, lambda *old: list(map(change, items, old)), **options)
+    await db.update_many(keys, lambda *old: list(map(change, items, old, strict=True)), **options)
 
 
 async def _scan(db: AsyncClient, command: Fields) -> list[Fields]:

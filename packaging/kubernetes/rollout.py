@@ -3,7 +3,7 @@
 
 A pod is outdated if the StatefulSet or the ConfigMap has changed. Each is drained and evicted only
 while all other nodes are ready and in sync. Run the script again to resume after an interruption.
-It needs Python 3.9 and kubectl, and uses the current context of kubectl.
+It needs Python 3.15 and kubectl, and uses the current context of kubectl.
 """
 
 from __future__ import annotations

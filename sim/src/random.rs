@@ -45,8 +45,10 @@ impl Random {
     pub(crate) fn bytes(&mut self) -> [u8; 32] {
         let mut bytes = [0; 32];
         bytes
-            .chunks_exact_mut(8)
-            .for_each(|chunk| chunk.copy_from_slice(&self.next().to_le_bytes()));
+            .as_chunks_mut()
+            .0
+            .iter_mut()
+            .for_each(|chunk| *chunk = self.next().to_le_bytes());
         bytes
     }
 

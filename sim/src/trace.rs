@@ -30,15 +30,12 @@ pub(crate) fn seconds(at: Tick) -> f64 {
 /// Returns the hash of some bytes. It never changes between releases.
 pub(crate) fn hash_bytes(bytes: &[u8]) -> u64 {
     let mut hash = mix(START, bytes.len() as u64);
-    let mut chunks = bytes.chunks_exact(8);
-    for chunk in &mut chunks {
-        hash = mix(
-            hash,
-            u64::from_le_bytes(chunk.try_into().expect("chunks of eight")),
-        );
+    let (chunks, rest) = bytes.as_chunks();
+    for chunk in chunks {
+        hash = mix(hash, u64::from_le_bytes(*chunk));
     }
     let mut last = [0; 8];
-    last[..chunks.remainder().len()].copy_from_slice(chunks.remainder());
+    last[..rest.len()].copy_from_slice(rest);
     mix(hash, u64::from_le_bytes(last))
 }
 

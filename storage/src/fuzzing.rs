@@ -205,7 +205,7 @@ pub fn engine(bytes: &[u8]) {
     let disk = MemoryDisk::new();
     let mut files = files().to_vec();
     let count = files.len();
-    for edit in bytes.chunks_exact(6).take(12) {
+    for edit in bytes.as_chunks::<6>().0.iter().take(12) {
         let (which, kind) = (usize::from(edit[0]) % count, edit[1]);
         let at = usize::from(u16::from_le_bytes([edit[2], edit[3]]));
         let other = usize::from(edit[4]) % count;

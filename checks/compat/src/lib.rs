@@ -6,6 +6,10 @@
 
 #![cfg(test)]
 #![allow(deprecated, reason = "deprecated names have to work, too")]
+#![allow(
+    clippy::unneeded_wildcard_pattern,
+    reason = "it shows that a field exists"
+)]
 
 #[macro_use]
 mod shapes;

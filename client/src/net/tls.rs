@@ -102,11 +102,8 @@ pub(crate) fn client_crypto(
 }
 
 /// Returns the source of all cryptography.
-#[allow(
-    deprecated,
-    reason = "newer versions of rustls deprecate ring, which has no post-quantum algorithms"
-)]
 pub(crate) fn provider() -> CryptoProvider {
+    #[expect(deprecated, reason = "ring has no post-quantum algorithms")]
     let mut provider = rustls::crypto::ring::default_provider();
     provider
         .cipher_suites

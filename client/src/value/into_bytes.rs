@@ -125,7 +125,7 @@ mod tests {
         check(&vec, b"a");
         check(&vec[..], b"a");
         check(vec, b"a");
-        check([b'a'], b"a");
+        check(*b"a", b"a");
         check(b"a", b"a");
         check(&key, b"a");
         check(key, b"a");

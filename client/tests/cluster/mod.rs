@@ -131,6 +131,7 @@ fn endpoint(issuer: &Issuer<'_, KeyPair>, ca_pem: &str) -> Endpoint {
     let params = CertificateParams::new(vec!["node.dunlin".to_owned()]).expect("a name");
     let cert = params.signed_by(&key, issuer).expect("signed");
     let key = PrivateKeyDer::Pkcs8(PrivatePkcs8KeyDer::from(key.serialize_der()));
+    #[expect(deprecated, reason = "ring has no post-quantum algorithms")]
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let mut roots = rustls::RootCertStore::empty();
     roots

@@ -62,10 +62,7 @@ impl ResolvesServerCert for PublicTls {
     }
 }
 
-#[allow(
-    deprecated,
-    reason = "newer versions of rustls deprecate ring, which has no post-quantum algorithms"
-)]
+#[expect(deprecated, reason = "ring has no post-quantum algorithms")]
 pub(crate) fn provider() -> Arc<CryptoProvider> {
     Arc::new(rustls::crypto::ring::default_provider())
 }

@@ -37,7 +37,7 @@ pub(super) async fn run(
     (probe, meter): (Probe, Meter),
 ) -> Infallible {
     let Some(launcher) = launcher else {
-        return std::future::pending().await;
+        std::future::pending().await
     };
     loop {
         sleep(PERIOD).await;

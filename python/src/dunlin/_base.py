@@ -10,7 +10,7 @@ import time
 from collections.abc import Callable
 from dataclasses import replace
 from datetime import timedelta
-from typing import Any, Self, TypeVar
+from typing import Any, Self
 
 from ._core import forms
 from ._core.clock import uuid7
@@ -24,15 +24,13 @@ from ._core.session import Session
 from ._settings import Settings
 from .errors import invalid
 
-F = TypeVar("F", bound=Callable[..., Any])
-
 
 def new_idempotency_key() -> str:
     """Returns an idempotency key from this host's clock. Prefer `Client.new_idempotency_key`."""
     return uuid7(time.time_ns() // 1_000_000, 0)
 
 
-def described(method: F, operation: Callable[..., Any]) -> F:
+def described[F: Callable[..., Any]](method: F, operation: Callable[..., Any]) -> F:
     """Gives a method the name, description and signature of its operation, for `help`."""
     method.__name__ = method.__qualname__ = operation.__name__
     method.__doc__ = operation.__doc__

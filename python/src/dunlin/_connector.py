@@ -33,7 +33,7 @@ class Connector(httpcore.SyncBackend):
             address, *addresses = addresses
             try:
                 return super().connect_tcp(address, port, share, local_address, socket_options)
-            except (httpcore.ConnectError, httpcore.ConnectTimeout):
+            except httpcore.ConnectError, httpcore.ConnectTimeout:
                 if not addresses:
                     raise
 

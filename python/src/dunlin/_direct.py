@@ -14,7 +14,7 @@ from collections import defaultdict
 from collections.abc import Mapping
 from contextlib import suppress
 from functools import lru_cache
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 import httpcore
 import httpx
@@ -240,10 +240,7 @@ class AsyncConnection(asyncio.Protocol):
             self._ended.set_exception(Broken(self._failure))
 
 
-C = TypeVar("C", Connection, AsyncConnection)
-
-
-class Idle(Generic[C]):
+class Idle[C: (Connection, AsyncConnection)]:
     """The idle connections to each node. List operations are atomic, so threads need no mutex."""
 
     def __init__(self) -> None:

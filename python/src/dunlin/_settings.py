@@ -128,7 +128,7 @@ def _dev_context() -> Path:
             continue
         try:
             lines = _text(Path(root, folder, "context")).strip().splitlines()
-        except (OSError, ValueError):
+        except OSError, ValueError:
             continue
         if lines and not Path(lines[-1].strip()).exists():
             raise error_of("CONNECT", f"the last dev cluster has stopped: {_WAYS}")

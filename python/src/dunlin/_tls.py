@@ -24,7 +24,7 @@ def _stamp(file: Path) -> tuple[int, ...] | None:
     """Follows symbolic links, because Kubernetes and certbot renew files by swapping them."""
     try:
         found = os.stat(file)
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return None
     if not stat.S_ISREG(found.st_mode):
         return None

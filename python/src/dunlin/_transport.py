@@ -15,14 +15,13 @@ import socket
 import threading
 from contextlib import suppress
 from types import FunctionType, ModuleType
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 import httpx
 
 from ._core import process
 from ._core.io import Unusable
 
-T = TypeVar("T", httpx.BaseTransport, httpx.AsyncBaseTransport)
 Owner = tuple[object, asyncio.AbstractEventLoop | None]
 """A process, and its event loop."""
 
@@ -80,7 +79,7 @@ def _take_over(transport: Any, owner: Owner) -> bool:
     return True
 
 
-class Given(Generic[T]):
+class Given[T: (httpx.BaseTransport, httpx.AsyncBaseTransport)]:
     """The argument `transport`."""
 
     def __init__(self, transport: T, pooled: type[T]) -> None:

@@ -8,7 +8,7 @@ import ssl
 from collections.abc import AsyncIterator, Callable, Coroutine, Sequence
 from dataclasses import replace
 from datetime import timedelta
-from typing import Any, Concatenate, ParamSpec, Self, TypeVar, Unpack
+from typing import Any, Concatenate, Self, Unpack
 
 import httpx
 
@@ -29,11 +29,8 @@ from .errors import LockLost, invalid
 from .merging import AsyncMap, AsyncSet
 from .results import Attempt, Entry, Event
 
-P = ParamSpec("P")
-T = TypeVar("T")
 
-
-def _method(
+def _method[**P, T](
     operation: Callable[Concatenate[Scope, P], Coroutine[Any, Any, T]],
 ) -> Callable[Concatenate[AsyncClient, P], Coroutine[Any, Any, T]]:
     async def method(self: AsyncClient, /, *args: P.args, **kwargs: P.kwargs) -> T:

@@ -73,7 +73,7 @@ pub(super) async fn await_health(world: &World) {
 pub(super) async fn verify(journal: &Journal, client: &Client, space: usize) {
     let keys = journal.keys_in(space, b"key-");
     // With low limits, a replica keeps shedding some of the inserts.
-    let later = Some(later_keys(journal)).filter(|_| journal.plan.is_tight);
+    let later = journal.plan.is_tight.then_some(later_keys(journal));
     let is_later = |it: &Difference| {
         later
             .iter()

@@ -499,7 +499,7 @@ impl<'a> Body<'a> {
     ) -> Result<(Vec<Ancestor>, Content), Malformed> {
         let mut reader = Reader(self.bytes);
         let lineage = self.lineage(&mut reader)?;
-        let lineage = lineage.chunks_exact(32).map(|pair| {
+        let lineage = lineage.as_chunks::<32>().0.iter().map(|pair| {
             let mut pair = Reader(pair);
             Ok(Ancestor {
                 op_id: pair.stamp()?,

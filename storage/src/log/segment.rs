@@ -66,8 +66,8 @@ impl SegmentHeader {
             self.synced_upto,
             self.is_cold.into(),
         ];
-        for (to, field) in bytes[16..].chunks_exact_mut(8).zip(fields) {
-            to.copy_from_slice(&field.to_le_bytes());
+        for (to, field) in bytes[16..].as_chunks_mut().0.iter_mut().zip(fields) {
+            *to = field.to_le_bytes();
         }
         let crc = checksum(&bytes);
         bytes[12..16].copy_from_slice(&crc.to_le_bytes());
@@ -301,7 +301,7 @@ impl Segment {
         // changed also sees the suspects that the other thread saw.
         let _ = self
             .live
-            .fetch_update(Ordering::AcqRel, Ordering::Acquire, subtracted);
+            .try_update(Ordering::AcqRel, Ordering::Acquire, subtracted);
         self.changed.fetch_sub(bytes.into(), Ordering::Relaxed);
     }
 
@@ -341,7 +341,7 @@ pub(crate) fn live_without(live: u64, bytes: u32, may_be_wrong: impl Fn() -> boo
 pub(crate) fn subtract(count: &AtomicU64, by: u64) {
     let subtracted = |count: u64| Some(count.saturating_sub(by));
     // The closure always returns a value.
-    let _ = count.fetch_update(Ordering::Relaxed, Ordering::Relaxed, subtracted);
+    let _ = count.try_update(Ordering::Relaxed, Ordering::Relaxed, subtracted);
 }
 
 #[cfg(test)]

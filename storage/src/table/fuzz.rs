@@ -81,7 +81,7 @@ pub(crate) fn fuzz(bytes: &[u8]) {
         parts,
     } = whole();
     let mut file = whole.clone();
-    for edit in bytes.chunks_exact(4).take(8) {
+    for edit in bytes.as_chunks::<4>().0.iter().take(8) {
         let (start, end) = parts[usize::from(edit[0]) % parts.len()];
         let at = start + usize::from(u16::from_le_bytes([edit[1], edit[2]])) % (end - start);
         file[at] = edit[3];

@@ -190,6 +190,7 @@ impl Target {
             } => {
                 let builder = s3(variables(), *asks_instance)?.with_bucket_name(bucket);
                 // This fails only if the process has a provider already.
+                #[expect(deprecated, reason = "ring has no post-quantum algorithms")]
                 let _ = rustls::crypto::ring::default_provider().install_default();
                 let is_plain = endpoint(&builder).is_some_and(|it| it.starts_with("http://"));
                 let bundle = variables().find(|(name, _)| name == "AWS_CA_BUNDLE");

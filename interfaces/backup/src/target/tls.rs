@@ -32,14 +32,19 @@ pub(super) fn trusting(path: &str, proxy_pem: &str) -> Result<ClientConfig, Erro
     let certificates: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(pem).collect();
     let (certificates, mut roots) = (certificates.map_err(|e| wrong(&e))?, RootCertStore::empty());
     roots.add_parsable_certificates(certificates.iter().cloned());
-    let verifier = WebPkiServerVerifier::builder(roots.into()).build();
+    #[expect(deprecated, reason = "ring has no post-quantum algorithms")]
+    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let verifier =
+        WebPkiServerVerifier::builder_with_provider(roots.into(), provider.clone()).build();
     let verifier = verifier.map_err(|_| wrong(&"it has no valid certificate"))?;
     let bundle = Arc::new(Bundle {
         certificates,
         verifier,
     });
-    let config = ClientConfig::builder().dangerous();
-    Ok(config
+    Ok(ClientConfig::builder_with_provider(provider)
+        .with_safe_default_protocol_versions()
+        .expect("ring supports them")
+        .dangerous()
         .with_custom_certificate_verifier(bundle)
         .with_no_client_auth())
 }

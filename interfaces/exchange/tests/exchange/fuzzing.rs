@@ -25,7 +25,7 @@ pub(crate) fn read(bytes: &[u8]) {
     options.ignores_quotes = is_set(3);
     options.trims = is_set(4);
     options.encoding = Encoding::named("shift_jis").filter(|_| is_set(5));
-    options.format = Some(Format::JsonLines).filter(|_| is_set(6) && !is_set(7));
+    options.format = (is_set(6) && !is_set(7)).then_some(Format::JsonLines);
     options.is_listing = is_set(6) && is_set(7);
     let found = rows(bytes.to_vec(), &options);
     let stored = |row: &Row| (row.key.clone(), row.value.clone(), row.attributes.clone());

@@ -1,6 +1,6 @@
 module sdks
 
-go 1.26.0
+go 1.27.0
 
 require (
 	github.com/aws/aws-sdk-go v1.55.8

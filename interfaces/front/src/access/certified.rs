@@ -116,7 +116,8 @@ mod tests {
     fn trusting(cas: &[&CertificateDer<'static>]) -> Verifier {
         let mut roots = rustls::RootCertStore::empty();
         roots.add_parsable_certificates(cas.iter().copied().cloned());
-        let builder = rustls::server::WebPkiClientVerifier::builder(Arc::new(roots));
+        let (roots, provider) = (Arc::new(roots), crate::public_tls::provider());
+        let builder = rustls::server::WebPkiClientVerifier::builder_with_provider(roots, provider);
         builder.build().expect("it has a CA")
     }
 

@@ -81,7 +81,7 @@ export function toUrl(bytes) {
  */
 export function spell(bytes) {
   let text = "";
-  for (let at = 0; at < bytes.length; ) {
+  for (let at = 0; at < bytes.length;) {
     const first = bytes[at];
     const len = first < 0xc0 ? 1 : first < 0xe0 ? 2 : first < 0xf0 ? 3 : 4;
     const char = first < 0x80 ? String.fromCharCode(first) : decode(bytes.subarray(at, at + len));

@@ -106,7 +106,7 @@ impl Session {
                 self.check(Right::Admin)?;
                 self.target().client.charge(1).await?;
                 let is_root = self.rights.as_ref().is_some_and(|it| it.are_all());
-                let owner = Some(&*owner).filter(|_| !is_root);
+                let owner = (!is_root).then_some(&*owner);
                 if let Some(shared) = shared {
                     shared.flush(owner).await?;
                 }

@@ -202,7 +202,7 @@ impl<'a> Signature<'a> {
         let query = Vec::from_iter(pairs.iter().map(|it| it.join("="))).join("&");
         let mut text = format!("{}\n{path}\n{query}\n", head.http.method).into_bytes();
         for name in self.headers.split(';') {
-            text.extend(name.bytes().chain([b':']));
+            text.extend(name.bytes().chain(*b":"));
             if name == "host" {
                 text.extend(head.host().bytes());
             } else {

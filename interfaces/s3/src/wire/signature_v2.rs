@@ -106,7 +106,7 @@ impl SignatureV2 {
         let names = head.http.headers.keys().map(|it| it.as_str());
         let own = names.filter(|it| it.starts_with("x-amz-"));
         for (name, value) in BTreeMap::from_iter(own.map(|it| (it, joined(it)))) {
-            text.extend(name.bytes().chain([b':']).chain(value));
+            text.extend(name.bytes().chain(*b":").chain(value));
         }
         let key = hmac::Key::new(hmac::HMAC_SHA1_FOR_LEGACY_USE_ONLY, secret.as_bytes());
         let query = signed_query(head);

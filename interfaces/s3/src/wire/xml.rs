@@ -53,7 +53,7 @@ impl Element {
             match reader.read_event().ok()? {
                 Event::Start(tag) if count < MAX_ELEMENTS && parents.len() < MAX_DEPTH => {
                     count += 1;
-                    let name = str::from_utf8(tag.local_name().as_ref()).ok()?.to_owned();
+                    let name = tag.local_name().as_ref().to_owned();
                     parents.push(std::mem::replace(
                         &mut open,
                         Self {
@@ -69,9 +69,9 @@ impl Element {
                     child.children.shrink_to_fit();
                     open.children.push(child);
                 }
-                Event::Text(text) => open.text += str::from_utf8(&text).ok()?,
-                Event::CData(text) => open.text += str::from_utf8(&text).ok()?,
-                Event::GeneralRef(name) => open.text.push(referenced(str::from_utf8(&name).ok()?)?),
+                Event::Text(text) => open.text += &text,
+                Event::CData(text) => open.text += &text,
+                Event::GeneralRef(name) => open.text.push(referenced(&name)?),
                 Event::Decl(_) | Event::Comment(_) | Event::PI(_) => {}
                 Event::Eof if parents.is_empty() && open.children.len() == 1 => {
                     return open.children.pop();

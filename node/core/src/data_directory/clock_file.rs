@@ -392,11 +392,10 @@ mod tests {
         disk.insert(NAME, bytes);
         let _ = ClockFile::open(&disk);
         let mut file = vec![0; SLOT_STEP as usize + SLOT_LEN];
-        for (number, slot) in bytes.chunks_exact(SLOT_LEN).take(2).enumerate() {
+        for (number, slot) in bytes.as_chunks::<SLOT_LEN>().0.iter().take(2).enumerate() {
             let at = number * SLOT_STEP as usize;
             let to = &mut file[at..at + SLOT_LEN];
             to.copy_from_slice(slot);
-            let slot = slot.first_chunk().expect("as long as a slot");
             to[..4].copy_from_slice(&Slot::checksum(slot, number as u64).to_le_bytes());
         }
         disk.insert(NAME, &file);

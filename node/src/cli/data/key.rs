@@ -108,7 +108,7 @@ pub(crate) async fn get(common: &Common, get: Get, output: &mut Output) -> Resul
             (None, None) => print(&mut found, output, &meter).await?,
             (None, Some(object)) => object.extend([json_bytes("value", &for_json(found).await?)]),
         }
-        meter.finish(Some(&hash).filter(|_| get.range.is_none()));
+        meter.finish(get.range.is_none().then_some(&hash));
         object.map_or(Ok(()), |object| output.object(object))
     })
     .await

@@ -229,6 +229,7 @@ impl Sender {
 /// Creates a client with the present content of the certificate files.
 fn client(settings: &Settings) -> Result<Client, String> {
     // This fails only if the process has a provider already.
+    #[expect(deprecated, reason = "ring has no post-quantum algorithms")]
     let _ = rustls::crypto::ring::default_provider().install_default();
     // Spans and tokens go to the address that the operator has named, and nowhere else.
     let mut builder = Client::builder()

@@ -89,6 +89,7 @@ impl Node {
             |name: &str| CertificateDer::from_pem_slice(&read(name)).expect("a certificate");
         let mut roots = RootCertStore::empty();
         roots.add(certificate("ca.pem")).expect("an authority");
+        #[expect(deprecated, reason = "ring has no post-quantum algorithms")]
         let provider = Arc::new(rustls::crypto::ring::default_provider());
         let config = ClientConfig::builder_with_provider(provider)
             .with_protocol_versions(&[&rustls::version::TLS13])

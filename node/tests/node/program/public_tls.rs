@@ -52,6 +52,7 @@ fn answers(
     roots
         .add(CertificateDer::from_pem_slice(trusted.as_bytes()).expect("PEM"))
         .expect("usable");
+    #[expect(deprecated, reason = "ring has no post-quantum algorithms")]
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let config = ClientConfig::builder_with_provider(provider)
         .with_protocol_versions(&[version])

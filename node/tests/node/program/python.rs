@@ -59,7 +59,7 @@ fn the_tests_in_python_pass() {
     let package = Path::new(env!("CARGO_MANIFEST_DIR")).with_file_name("python");
     let environment = Path::new(env!("CARGO_TARGET_TMPDIR")).with_file_name("python");
     if let Err(why) = prepare(&environment, &package) {
-        let needs = "they need Python 3.11 with venv, and packages from PyPI";
+        let needs = "they need Python 3.15 with venv, and packages from PyPI";
         return dunlin_tidy::skip(format!(
             "all tests of Python and the browser: {needs}\n{why}"
         ));

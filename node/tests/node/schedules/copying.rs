@@ -88,9 +88,7 @@ fn busy_replica_is_asked_again() {
         // No value is in memory.
         net.disks[node].set_cold(100, 0);
     }
-    for node in 0..3 {
-        net.paused[node] = Some(Vec::new());
-    }
+    net.paused[..3].fill_with(|| Some(Vec::new()));
     let mut rounds = 0;
     while net.moves(new) {
         rounds += 1;

@@ -172,11 +172,9 @@ fn dropped_keyspace_gives_its_space_back() {
         net.pass(100);
     }
     assert_eq!(keys(&net, 2), 0);
-    for node in 0..3 {
-        while !net.engines[node].discarded().is_empty() {
-            net.engines[node]
-                .maintain(1 << 20)
-                .expect("a disk without faults");
+    for engine in &net.engines[..3] {
+        while !engine.discarded().is_empty() {
+            engine.maintain(1 << 20).expect("a disk without faults");
         }
     }
 }

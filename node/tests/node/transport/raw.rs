@@ -43,6 +43,7 @@ pub(crate) fn raw_config(
     roots
         .add(CertificateDer::from_pem_slice(ca.cert_pem().as_bytes()).expect("a CA"))
         .expect("usable");
+    #[expect(deprecated, reason = "ring has no post-quantum algorithms")]
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let builder = rustls::ClientConfig::builder_with_provider(provider)
         .with_protocol_versions(&[&rustls::version::TLS13])

@@ -194,7 +194,7 @@ impl Series {
     fn end(&mut self, net: Duration, gross: Duration, now: Tick) {
         let age = now.since(self.peaks_since);
         if age >= RECENT / 2 {
-            let before = Some(self.peaks[0]).filter(|_| age < RECENT);
+            let before = (age < RECENT).then_some(self.peaks[0]);
             (self.peaks, self.peaks_since) = ([Peak::default(), before.unwrap_or_default()], now);
         }
         let peak = &mut self.peaks[0];

@@ -186,7 +186,7 @@ class Attempts:
         try:
             asked_at = io.now()
             answer = await self._attempt(Request("GET", path, replace(write.pin), session=session))
-        except (AssertionError, LookupError):
+        except AssertionError, LookupError:
             # A fake transport has not expected the request.
             return clock.guess(name, io.wall(), None)
         except AttemptFailed as failed:

@@ -84,7 +84,7 @@ class Download:
                     return part
             except Broken as broken:
                 cause = str(broken)
-            except (ConditionFailed, NotFound):
+            except ConditionFailed, NotFound:
                 detail = "the value was replaced or deleted while it was read: read it again"
                 raise error_of("REPLACED", detail) from None
             self._scope.link.avoid(self._node)

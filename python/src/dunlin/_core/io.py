@@ -5,10 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Coroutine, Mapping
 from contextlib import AbstractAsyncContextManager
 from dataclasses import dataclass
-from typing import Any, Protocol, TypeVar
-
-T = TypeVar("T")
-T_co = TypeVar("T_co", covariant=True)
+from typing import Any, Protocol
 
 
 class NotSent(Exception):
@@ -77,13 +74,13 @@ class Stream(Protocol):
         """Frees the connection. A `read` that waits meanwhile ends."""
 
 
-class Task(Protocol[T_co]):
+class Task[T](Protocol):
     """A coroutine that runs beside its caller."""
 
     async def wait(self, timeout: float | None) -> bool:
         """Returns whether it has ended within the time."""
 
-    def result(self) -> T_co:
+    def result(self) -> T:
         """Returns what it has returned, or raises what it has raised."""
 
     def abandon(self) -> None:
@@ -122,12 +119,12 @@ class Io(Protocol):
     async def send(self, message: Message) -> Stream:
         """Sends a request, and waits for the head of the answer. Raises `NotSent` or `Broken`."""
 
-    async def call(self, function: Callable[[], T]) -> T:
+    async def call[T](self, function: Callable[[], T]) -> T:
         """Calls a function that may wait for a disk."""
 
-    def spawn(self, work: Coroutine[Any, Any, T]) -> Task[T]: ...
+    def spawn[T](self, work: Coroutine[Any, Any, T]) -> Task[T]: ...
 
-    async def finish(self, work: Coroutine[Any, Any, T]) -> T:
+    async def finish[T](self, work: Coroutine[Any, Any, T]) -> T:
         """Awaits work that goes on to its end if the caller is cancelled."""
 
     def signal(self) -> Signal: ...

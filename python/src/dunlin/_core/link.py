@@ -170,7 +170,7 @@ class Link:
                 Message("GET", url, path, self.headers, b"", limit, limit, limit)
             )
             await read_body(stream)
-        except (NotSent, Broken):
+        except NotSent, Broken:
             return None
         return stream.status
 

@@ -4,9 +4,6 @@ from __future__ import annotations
 
 import os
 from collections.abc import Callable
-from typing import Generic, TypeVar
-
-T = TypeVar("T")
 
 _forks = 0
 _inherited: list[object] = []
@@ -34,7 +31,7 @@ def leak(inherited: object) -> None:
     _inherited.append(inherited)
 
 
-class PerProcess(Generic[T]):
+class PerProcess[T]:
     """A value that each process creates for itself, such as a mutex or a connection pool."""
 
     def __init__(self, create: Callable[[], T]) -> None:

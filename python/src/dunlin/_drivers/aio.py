@@ -9,7 +9,7 @@ import time
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Coroutine
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
 from functools import partial
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 import httpx
 
@@ -21,8 +21,6 @@ from .._tls import Tls
 from .._transport import Given, Owner
 from .common import LIMITS, Driver, HttpxStream, httpx_request, translated
 
-T = TypeVar("T")
-
 # Seconds between the attempts to lock a mutex that another event loop holds.
 _MUTEX_POLL = 0.002
 
@@ -31,7 +29,7 @@ def _async_owner() -> Owner:
     return process.current(), asyncio.get_running_loop()
 
 
-class _PerLoop(Generic[T]):
+class _PerLoop[T]:
     """A value that each event loop creates for itself."""
 
     def __init__(self, create: Callable[[], T]) -> None:
@@ -121,7 +119,7 @@ class _AsyncStream(HttpxStream):
             give_back(is_sound)
 
 
-class _Task(Generic[T]):
+class _Task[T]:
     def __init__(self, task: asyncio.Task[T]) -> None:
         self._task = task
 
@@ -166,7 +164,7 @@ class _Loop:
         self._tls: ssl.SSLContext | None = None
         self._open: dict[httpx.AsyncBaseTransport, ssl.SSLContext] = {}
         self._idle: list[httpx.AsyncBaseTransport] = []
-        self._closer: AsyncGenerator[None, None] | None = None
+        self._closer: AsyncGenerator[None] | None = None
         self.direct = Idle[AsyncConnection]()
         self.places = asyncio.Semaphore(max_calls)
         # The loop keeps only weak references to its tasks.
@@ -206,7 +204,7 @@ class _Loop:
             del self._open[transport]
             self.spawn(transport.aclose(), must_finish=True)
 
-    def spawn(self, work: Coroutine[Any, Any, T], *, must_finish: bool) -> asyncio.Task[T]:
+    def spawn[T](self, work: Coroutine[Any, Any, T], *, must_finish: bool) -> asyncio.Task[T]:
         task = asyncio.create_task(work)
         (self._finishing if must_finish else self._tasks).add(task)
         task.add_done_callback(self._forget)
@@ -234,7 +232,7 @@ class _Loop:
 
 async def _close_at_shutdown(
     idle: list[httpx.AsyncBaseTransport], direct: Idle[AsyncConnection]
-) -> AsyncGenerator[None, None]:
+) -> AsyncGenerator[None]:
     """An event loop has no hook for its end, but `asyncio.run` closes all generators."""
     creator = process.current()
     try:
@@ -297,13 +295,13 @@ class AsyncIo(Driver):
     async def sleep(self, seconds: float) -> None:
         await asyncio.sleep(seconds)
 
-    async def call(self, function: Callable[[], T]) -> T:
+    async def call[T](self, function: Callable[[], T]) -> T:
         return await asyncio.to_thread(function)
 
-    def spawn(self, work: Coroutine[Any, Any, T]) -> _Task[T]:
+    def spawn[T](self, work: Coroutine[Any, Any, T]) -> _Task[T]:
         return _Task(self._loop.get().spawn(work, must_finish=False))
 
-    async def finish(self, work: Coroutine[Any, Any, T]) -> T:
+    async def finish[T](self, work: Coroutine[Any, Any, T]) -> T:
         # Unlike `await task`, this does not pass a cancellation on.
         await asyncio.wait([task := self._loop.get().spawn(work, must_finish=True)])
         return task.result()

@@ -9,7 +9,7 @@ import time
 import weakref
 from collections.abc import AsyncIterator, Callable, Coroutine
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 import httpx
 
@@ -22,10 +22,8 @@ from .._tls import Tls
 from .._transport import Given, Owner
 from .common import LIMITS, Driver, HttpxStream, httpx_request, translated
 
-T = TypeVar("T")
 
-
-def run(work: Coroutine[Any, Any, T]) -> T:
+def run[T](work: Coroutine[Any, Any, T]) -> T:
     """Runs a coroutine of the core on `BlockingIo`, where it never suspends."""
     try:
         work.send(None)
@@ -86,7 +84,7 @@ class _BlockingStream(HttpxStream):
         self._pool = None
 
 
-class _Thread(Generic[T]):
+class _Thread[T]:
     def __init__(self, work: Coroutine[Any, Any, T]) -> None:
         self._error: BaseException | None = None
         self._ended = threading.Event()
@@ -190,13 +188,13 @@ class BlockingIo(Driver):
     async def sleep(self, seconds: float) -> None:
         time.sleep(seconds)
 
-    async def call(self, function: Callable[[], T]) -> T:
+    async def call[T](self, function: Callable[[], T]) -> T:
         return function()
 
-    def spawn(self, work: Coroutine[Any, Any, T]) -> _Thread[T]:
+    def spawn[T](self, work: Coroutine[Any, Any, T]) -> _Thread[T]:
         return _Thread(work)
 
-    async def finish(self, work: Coroutine[Any, Any, T]) -> T:
+    async def finish[T](self, work: Coroutine[Any, Any, T]) -> T:
         return await work
 
     def signal(self) -> _BlockingSignal:

@@ -9,7 +9,7 @@ from contextlib import closing
 from dataclasses import dataclass, field
 from datetime import timedelta
 from http.client import HTTPConnection, HTTPException
-from typing import TYPE_CHECKING, Any, Literal, Self, TypeAlias, TypedDict, Unpack
+from typing import TYPE_CHECKING, Any, Literal, Self, TypedDict, Unpack
 from urllib.parse import urlsplit
 
 from ..errors import error_of
@@ -17,8 +17,8 @@ from ..errors import error_of
 if TYPE_CHECKING:
     from .cluster import Node
 
-Target: TypeAlias = "Node | int | str"
-Time: TypeAlias = float | timedelta | str
+type Target = Node | int | str
+type Time = float | timedelta | str
 
 # Seconds. The API's own timeouts are shorter, and their errors say more.
 _TIMEOUT = 300

@@ -15,7 +15,7 @@ use crate::support::{SMALL, TINY, flush, key, maintain, open, record, store, val
 fn filling(disk: &MemoryDisk, left: Arc<AtomicU64>) -> Intercepted {
     Intercepted::new(disk.clone(), move |call, name| {
         if call == Call::Write && name.starts_with("segments/") {
-            left.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |it| it.checked_sub(1))
+            left.try_update(Ordering::Relaxed, Ordering::Relaxed, |it| it.checked_sub(1))
                 .map_err(|_| io::ErrorKind::StorageFull)?;
         }
         Ok(())

@@ -10,12 +10,12 @@ use dunlin_protocol::{
     Key, KeyspaceId, Millis, NodeId, PartitionId, PreferenceList, ReplicaSet, Tick,
 };
 use dunlin_protocol::{RegionAnswers, Topology};
-use smallvec::{SmallVec, smallvec};
+use smallvec::SmallVec;
 
 use super::RequestId;
 
 /// One item for each replica. The usual three need no allocation.
-type PerReplica<T> = SmallVec<[T; 3]>;
+type PerReplica<T> = SmallVec<T, 3>;
 
 /// The requests that a machine has sent to the replicas of a key.
 pub(super) struct Requests {
@@ -91,12 +91,12 @@ impl Requests {
             keyspace,
             key,
             partition,
-            sent: smallvec![None; list.nodes.len()],
+            sent: std::iter::repeat_n(None, list.nodes.len()).collect(),
             commits: Vec::new(),
             sequence: 0,
             asked: ReplicaSet::EMPTY,
             round_trips: 0,
-            answer_bytes: smallvec![0; list.nodes.len()],
+            answer_bytes: std::iter::repeat_n(0, list.nodes.len()).collect(),
             took: None,
             list,
         }

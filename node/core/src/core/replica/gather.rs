@@ -479,7 +479,7 @@ impl Reading<'_> {
                 });
             }
             if work >= checked.max_tallied_keys {
-                upto = Some(partition).filter(|_| partitions.last() != Some(partition));
+                upto = (partitions.last() != Some(partition)).then_some(partition);
                 break;
             }
         }

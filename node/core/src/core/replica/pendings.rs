@@ -82,7 +82,7 @@ impl Pendings {
             Some(_) => {}
             None if is_full => self.doubt(unit),
             None => {
-                let since = Some(now).filter(|_| !is_unknown);
+                let since = (!is_unknown).then_some(now);
                 let waiting = Waiting {
                     since,
                     ..fresh(now)

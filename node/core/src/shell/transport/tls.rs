@@ -268,11 +268,8 @@ fn client_verifier(
     built.map_err(|e| rustls::Error::General(e.to_string()))
 }
 
-#[allow(
-    deprecated,
-    reason = "newer versions of rustls deprecate ring, which has no post-quantum algorithms"
-)]
 fn provider() -> Arc<CryptoProvider> {
+    #[expect(deprecated, reason = "ring has no post-quantum algorithms")]
     let mut provider = rustls::crypto::ring::default_provider();
     provider
         .cipher_suites

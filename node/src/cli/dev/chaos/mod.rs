@@ -103,6 +103,7 @@ async fn call(
     let url = File::open(api::url_file(&context)).and_then(read_text);
     let url = url.map_err(|error| absent(&error))?;
     // This fails only if the process has a provider already.
+    #[expect(deprecated, reason = "ring has no post-quantum algorithms")]
     let _ = rustls::crypto::ring::default_provider().install_default();
     let sent = async {
         let client = reqwest::Client::builder()

@@ -206,6 +206,7 @@ fn explain(error: io::Error) -> io::Error {
 fn encrypt(mut socket: TcpStream, host: &str) -> io::Result<impl Stream + use<>> {
     let mut roots = RootCertStore::empty();
     roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
+    #[expect(deprecated, reason = "ring has no post-quantum algorithms")]
     let config =
         ClientConfig::builder_with_provider(rustls::crypto::ring::default_provider().into())
             .with_safe_default_protocol_versions()

@@ -131,7 +131,11 @@ fn certificates_are_verified_as_the_variables_say() {
         };
         let signed = signed.expect("signed");
         fs::write(home.path(file), signed.pem()).expect("written");
-        let tls = ServerConfig::builder().with_no_client_auth();
+        #[expect(deprecated, reason = "ring has no post-quantum algorithms")]
+        let tls =
+            ServerConfig::builder_with_provider(rustls::crypto::ring::default_provider().into());
+        let tls = tls.with_safe_default_protocol_versions();
+        let tls = tls.expect("supported").with_no_client_auth();
         let tls = tls.with_single_cert(
             vec![signed.into()],
             PrivateKeyDer::Pkcs8(key.serialize_der().into()),

@@ -123,8 +123,8 @@ impl World {
             // The tracer checks its own tables, and changes no run.
             crate::schedules::traces::trace_all(&mut net);
         }
-        for node in 0..NODES {
-            net.skew[node] = [0, 0, 0, 40, -40][random.draw() as usize % 5];
+        for skew in &mut net.skew[..NODES] {
+            *skew = [0, 0, 0, 40, -40][random.draw() as usize % 5];
         }
         let client = |number: usize| {
             let mut session = Session::new(0xc11e00 + number as u64);

@@ -263,7 +263,7 @@ impl Node {
             self.records.push(record);
             Held { head, place }
         });
-        let floor = Some(self.floor).filter(|_| self.keeps(Rule::StoredAtRises));
+        let floor = self.keeps(Rule::StoredAtRises).then_some(self.floor);
         let stored_at = self.wall(now).max(floor.unwrap_or_default());
         let before = self.digest(key);
         self.registers[key].apply(change, held, stored_at);

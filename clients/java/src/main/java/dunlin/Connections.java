@@ -43,25 +43,13 @@ final class Connections {
     }
   }
 
+  /** Lets the requests in flight end, without waiting for them. */
   synchronized void close() {
-    Object client = http;
+    HttpClient client = http;
     http = null;
-    close(client);
-    discarded.forEach(Connections::close);
-  }
-
-  private static void close(Object client) {
-    // Before Java 21, only garbage collection closes a client. Closing waits for its requests.
-    if (client instanceof AutoCloseable closeable) {
-      Threads.start(
-          "dunlin-close",
-          () -> {
-            try {
-              closeable.close();
-            } catch (Exception e) {
-              System.getLogger("dunlin").log(System.Logger.Level.DEBUG, "cannot close", e);
-            }
-          });
+    if (client != null) {
+      client.shutdown();
     }
+    discarded.forEach(HttpClient::shutdown);
   }
 }

@@ -169,7 +169,7 @@ impl History {
             let stays = |id| place(&node.topology, id) == place(&self.newest, id);
             node.holdings.keyspaces.retain(|(id, _)| stays(*id));
         }
-        let last = Some(&node.topology).filter(|_| self.broken != Break::Carries);
+        let last = (self.broken != Break::Carries).then_some(&node.topology);
         node.holdings = node.holdings.moved(node.id, last, &self.newest);
         node.topology = self.newest.clone();
         for keyspace in node.topology.live_keyspaces() {
