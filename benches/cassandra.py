@@ -85,6 +85,13 @@ def settings(number: int, ports: list[int], is_synced: bool) -> dict[str, object
     }
 
 
+def java_17() -> str:
+    """Returns the path of the newest Java that Cassandra 5.0 supports."""
+    installed = next(Path("/usr/lib/jvm").glob("*-17-*/bin/java"), "")
+    found = os.environ.get("CASSANDRA_JAVA") or str(installed)
+    return found or sys.exit("Cassandra needs Java 17: install it, or set CASSANDRA_JAVA")
+
+
 def command(home: Path) -> list[str]:
     """Returns the command of the node whose configuration is in this folder."""
     jars = libraries()
@@ -97,7 +104,7 @@ def command(home: Path) -> list[str]:
         "logback.configurationFile": home / "logback.xml",
         "io.netty.tryReflectionSetAccessible": "true",
     }
-    java = ["java", *JVM, f"-javaagent:{next(jars.glob('jamm-*.jar'))}"]
+    java = [java_17(), *JVM, f"-javaagent:{next(jars.glob('jamm-*.jar'))}"]
     for module, packages in OPENED.items():
         java += [f"--add-opens={module}/{it}=ALL-UNNAMED" for it in packages.split()]
     java += [f"-D{name}={value}" for name, value in properties.items()]

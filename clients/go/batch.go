@@ -266,12 +266,10 @@ func runConcurrently(tasks []func()) {
 	slots := make(chan struct{}, maxSingles)
 	for _, task := range tasks {
 		slots <- struct{}{}
-		running.Add(1)
-		go func() {
-			defer running.Done()
+		running.Go(func() {
 			task()
 			<-slots
-		}()
+		})
 	}
 	running.Wait()
 }

@@ -14,7 +14,7 @@ export async function upload(
   source: AsyncIterable<Bytes>,
   options: PutOptions & LevelOptions,
 ): Promise<Written> {
-  if (!(Symbol.asyncIterator in Object(source))) {
+  if (!(Symbol.asyncIterator in (Object(source) as object))) {
     throw invalid("`source` must be a stream, such as createReadStream(path): or else use `put`");
   }
   const chunks = buffers(source);

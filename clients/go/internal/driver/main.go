@@ -190,11 +190,9 @@ func (d *driver) parallel(items []command) []object {
 	answers := make([]object, len(items))
 	var running sync.WaitGroup
 	for i, item := range items {
-		running.Add(1)
-		go func() {
-			defer running.Done()
+		running.Go(func() {
 			answers[i] = answer(d.run(item))
-		}()
+		})
 	}
 	running.Wait()
 	return answers
