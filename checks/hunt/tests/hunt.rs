@@ -12,7 +12,8 @@ use nix::unistd::Pid;
 /// Avoids `CARGO_BIN_EXE_dunlin-hunt`: the shell of `.cargo/rustc` drops variables with a hyphen.
 fn command() -> std::process::Command {
     let test = std::env::current_exe().expect("this test");
-    dunlin_tidy::command(test.with_file_name("../dunlin-hunt"))
+    let mut places = test.ancestors().map(|it| it.join("dunlin-hunt"));
+    dunlin_tidy::command(places.find(|it| it.is_file()).expect("Cargo has built it"))
 }
 
 /// Seeds with different scenarios.

@@ -78,7 +78,12 @@ fn pure_crates_depend_on_no_runtime_and_no_network() {
         .iter()
         .map(|node| {
             let is_normal = |d: &&cargo_metadata::NodeDep| {
-                d.dep_kinds.iter().any(|k| k.kind == DependencyKind::Normal)
+                let mut kinds = d.dep_kinds.iter();
+                // `js-sys` needs tokio only there, and Dunlin does not run there.
+                kinds.any(|k| {
+                    k.kind == DependencyKind::Normal
+                        && !format!("{:?}", k.target).contains("emscripten")
+                })
             };
             (
                 &node.id,

@@ -11,7 +11,7 @@ use rcgen::{
 use rustls::pki_types::UnixTime;
 
 use super::fields;
-use super::key::{PublicKey, draw_key};
+use super::key::{PublicKey, draw_key, generate_key};
 use super::{ANY_NODE, Expiry, TlsError, certificates, client_verifier, node_name, roots};
 use crate::config::ip_of;
 use crate::shell::wall_clock::system_time;
@@ -67,7 +67,7 @@ impl ClusterCa {
 
     /// Creates a CA that is valid for `days`.
     pub fn create_for(days: u32) -> Result<Self, TlsError> {
-        let key = KeyPair::generate()?;
+        let key = generate_key()?;
         let mut params = ca_params(&name_of(&key), BETWEEN)?;
         set_validity(&mut params, system_time() + DAY * days);
         Self::load(&params.self_signed(&key)?.pem(), &key.serialize_pem())
@@ -76,7 +76,7 @@ impl ClusterCa {
     /// Creates a CA for which this one vouches, and which expires with it. It can certify nodes and
     /// clients, but no other CA.
     pub fn delegate(&self) -> Result<Self, TlsError> {
-        let key = KeyPair::generate()?;
+        let key = generate_key()?;
         let mut params = ca_params(&name_of(&key), 0)?;
         params.use_authority_key_identifier_extension = true;
         set_validity(&mut params, self.expiry.at());
@@ -200,7 +200,7 @@ impl ClusterCa {
     /// Issues a node's certificate. `hosts` are more names and IP addresses, for programs that
     /// check them. Dunlin's own nodes and clients do not need them.
     pub fn issue_node(&self, node: NodeId, hosts: &[String]) -> Result<CertifiedKey, TlsError> {
-        let key = KeyPair::generate()?;
+        let key = generate_key()?;
         Ok(CertifiedKey {
             cert_pem: self.certify_node(node, hosts, key.public_key_raw())?,
             key_pem: key.serialize_pem(),
@@ -263,7 +263,7 @@ impl ClusterCa {
                 .subject_alt_names
                 .push(SanType::URI(right.try_into()?));
         }
-        self.issue_client_with(name, params, self.end(), &KeyPair::generate()?)
+        self.issue_client_with(name, params, self.end(), &generate_key()?)
     }
 
     /// Issues the certificate with which an invited machine connects. It has no rights: the secret

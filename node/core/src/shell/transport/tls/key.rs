@@ -11,9 +11,14 @@ use super::{TlsError, certificates, provider};
 const POINT_LEN: usize = 65;
 const POINT_TAG: u8 = 4;
 
+/// Generates a key of P-256, the only kind that members of all releases certify.
+pub(super) fn generate_key() -> Result<KeyPair, rcgen::Error> {
+    KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)
+}
+
 /// Generates a private key. Returns it as a PEM text: a secret.
 pub fn draw_key() -> Result<String, TlsError> {
-    Ok(KeyPair::generate()?.serialize_pem())
+    Ok(generate_key()?.serialize_pem())
 }
 
 /// Returns the public key that belongs to a private one, for
