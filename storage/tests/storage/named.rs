@@ -206,6 +206,22 @@ fn the_first_scan_orders_an_index_that_spares_the_seeks() {
 }
 
 #[test]
+fn a_scan_that_must_not_wait_takes_any_limit_but_few_keys() {
+    let (engine, all) = filled(&MemoryDisk::new(), 300);
+    indexed(&engine, &all);
+    maintain(&engine);
+    for (end, limit, found) in [(128, 999, Some(128)), (129, 999, None), (129, 9, Some(129))] {
+        let range = SortedRange {
+            partitions: &all,
+            end: &[0, end],
+            ..ALL
+        };
+        let quick = read(&engine, range, limit, Some(Wait::Never));
+        assert_eq!(quick.map(|it| it.len()), found);
+    }
+}
+
+#[test]
 fn a_name_stays_until_its_removal_is_durable() {
     let (engine, all) = filled(&MemoryDisk::new(), 300);
     indexed(&engine, &all);

@@ -15,7 +15,9 @@ use crate::table::marker::MARKER;
 
 /// Passing over so many names takes as long as finding a range in one partition of the tables.
 const SKIPS_PER_PARTITION: usize = 512;
-/// A scan that must not wait passes over at most so many names, and applies so many changes.
+/// A scan that must not wait visits at most so many keys, passes over so many names, and applies so
+/// many changes.
+const QUICK_KEYS: usize = 128;
 const QUICK_SKIPS: usize = 8_192;
 const QUICK_CHANGES: usize = 128;
 /// So many lookups wait for their memory together.
@@ -69,8 +71,8 @@ impl Engine {
     /// [maintenance](Self::maintain) has indexed their names. The first call orders that.
     ///
     /// # Errors
-    /// With [`Wait::Never`], it returns [`ReadError::WouldBlock`] if it needs the disk or has no
-    /// index, perhaps after some visits.
+    /// With [`Wait::Never`], it returns [`ReadError::WouldBlock`] if it needs the disk, has no
+    /// index or would take long, perhaps after some visits.
     pub fn scan_named(
         &self,
         range: NamedRange<'_>,
@@ -78,7 +80,12 @@ impl Engine {
         wait: Wait,
         visit: &mut dyn FnMut(&Visited<'_>) -> bool,
     ) -> Result<Option<Vec<u8>>, ReadError> {
-        let Some(names) = self.first_names(&range, limit.max(1), wait) else {
+        let most = match wait {
+            Wait::Allowed => limit.max(1),
+            Wait::Never => limit.clamp(1, QUICK_KEYS),
+        };
+        let names = self.first_names(&range, most, wait);
+        let Some(names) = names.filter(|it| it.is_whole || limit <= most) else {
             if wait == Wait::Never {
                 return Err(ReadError::WouldBlock);
             }

@@ -31,8 +31,7 @@ const STRIPPED_DISCOUNT: usize = 32;
 /// From this many partitions on, one sorted pass costs much less than a scan of each.
 const MANY_PARTITIONS: usize = 16;
 
-/// The node's thread reads a share itself if that is in memory, and has at most this size.
-const SHORT_KEYS: u32 = 128;
+/// The node's thread reads a share itself if that is in memory, has few keys and at most this size.
 const SHORT_BYTES: usize = 256 << 10;
 /// Up to this many keys in the range, a count asks the name index which partitions have any.
 const FEW_KEYS: usize = 4096;
@@ -117,8 +116,7 @@ impl Replica {
         asker: Asker,
         gather: &Gather,
     ) -> Option<Answered> {
-        if let GatherTask::Keys { limit, .. } | GatherTask::Partitions { limit, .. } = gather.task
-            && limit <= SHORT_KEYS
+        if let GatherTask::Keys { .. } | GatherTask::Partitions { .. } = gather.task
             && let Ok(checked) = self.check_gather(wall, placement, gather)
             && let Ok((share, position)) = self.reading().share(gather, &checked)
         {
