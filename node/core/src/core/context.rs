@@ -122,6 +122,9 @@ impl Context<'_> {
         let now = self.now.tick;
         self.peers.avoidance.sent(to, id.0, request, now);
         self.send(to, id, request);
+        if self.peers.avoidance.replicas.ejected().is_empty() {
+            return;
+        }
         let (keyspace, partition) = match request {
             PeerRequest::Register(call) => (call.keyspace, call.partition),
             PeerRequest::Scan(scan) => (scan.keyspace, scan.first),

@@ -140,9 +140,9 @@ impl Series {
             }
         }
         let fading = || idle.div_duration_f64(MEMORY).min(0.25);
-        // `mul_f64` is slow, and most answers are like the last one.
+        // `mul_f64` is slow, and most answers are like the last one, or arrive together with it.
         self.slack = match self.slack {
-            slack if slack <= excused => excused,
+            slack if slack <= excused || idle.is_zero() => excused.max(slack),
             slack => excused.max(slack.mul_f64(1.0 - fading())),
         };
         if self.state == State::Well {
@@ -150,6 +150,7 @@ impl Series {
             let sample = net.min(limit);
             self.usual = Some(match self.usual {
                 Some(usual) if sample >= usual => usual + (sample - usual) / 8,
+                Some(usual) if idle.is_zero() => usual,
                 Some(usual) => usual.saturating_sub((usual - sample).mul_f64(fading())),
                 None => sample,
             });

@@ -185,6 +185,9 @@ impl Coordinator {
     /// Merges a client's stamp into the clock, unless that would put the clock ahead of the time.
     /// Refuses one that is so far ahead that this node could not generate stamps after it.
     fn observe(&self, stamp: Stamp, cx: &mut Context<'_>) -> Result<(), Outcome> {
+        if stamp.is_zero() {
+            return Ok(());
+        }
         let wall = cx.now.wall;
         if stamp.wall() > self.times.latest_accepted(wall) {
             let message = "the request carries a timestamp too far ahead of this node's clock";

@@ -266,6 +266,7 @@ impl Coordinator {
         }
     }
 
+    #[inline(always)]
     fn requests_mut(&mut self, number: u64) -> Option<&mut Requests> {
         match Owner::of(number) {
             Owner::Proposer => self.serial.get_mut(number).map(|key| &mut key.requests),

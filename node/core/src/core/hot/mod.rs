@@ -109,9 +109,10 @@ impl HotKeys {
             .partitions
             .add((keyspace, partition), partition.0, usage, capacity);
         if !served.keyspace.is_chunks() {
-            let name = served.name(partition);
-            let tag = name.hash as u16;
-            counted.keys.add(name, tag, usage, capacity);
+            // Keys with a common prefix may share their partition.
+            let end = served.key.last_chunk().copied().unwrap_or_default();
+            let tag = partition.0 ^ u16::from_le_bytes(end);
+            (counted.keys).add(served.name(partition), tag, usage, capacity);
         }
     }
 
@@ -134,11 +135,17 @@ impl HotKeys {
         let start = Tick(self.window.saturating_sub(1) * WINDOW_NANOS);
         let window = now.since(start).max(Duration::from_millis(1));
         let limit = limit.min(AskHot::MAX_LIMIT) as usize;
+        let mut keys = hottest(shown.iter().map(|(_, it)| &it.keys), limit);
+        for (name, _) in &mut keys {
+            if name.prefix.len() == name.len as usize {
+                name.hash = hash(&name.prefix);
+            }
+        }
         HotReport {
             window_millis: u32::try_from(window.as_millis()).unwrap_or(u32::MAX),
             keyspaces,
             partitions: hottest(shown.iter().map(|(_, it)| &it.partitions), limit),
-            keys: hottest(shown.iter().map(|(_, it)| &it.keys), limit),
+            keys,
         }
     }
 
@@ -195,8 +202,8 @@ impl Served<'_> {
         }
     }
 
+    /// A key that is kept whole gets its hash only when it is reported.
     fn name(&self, partition: PartitionId) -> KeyName {
-        let hash = blake3::hash(self.key).as_bytes().first_chunk().copied();
         let kept = match self.key.get(..KeyName::MAX_PREFIX).map(str::from_utf8) {
             // A text that is cut stays a text.
             Some(Err(cut)) if cut.error_len().is_none() && self.key.len() > KeyName::MAX_PREFIX => {
@@ -204,8 +211,9 @@ impl Served<'_> {
             }
             _ => self.key.len().min(KeyName::MAX_PREFIX),
         };
+        let is_whole = kept == self.key.len();
         KeyName {
-            hash: hash.map_or(0, u64::from_le_bytes),
+            hash: if is_whole { 0 } else { hash(self.key) },
             keyspace: self.keyspace,
             partition,
             len: self.key.len() as u32,
@@ -213,6 +221,11 @@ impl Served<'_> {
             prefix: Bytes::copy_from_slice(&self.key[..kept]),
         }
     }
+}
+
+fn hash(key: &[u8]) -> u64 {
+    let first = blake3::hash(key).as_bytes().first_chunk().copied();
+    first.map_or(0, u64::from_le_bytes)
 }
 
 /// The number of entries that each of so many keyspaces gets.
@@ -286,6 +299,7 @@ mod tests {
         };
         assert!((36_000..44_000).contains(&first), "{first}");
         assert!((2_500..5_500).contains(&second), "{second}");
+        assert_eq!(report.keys[0].0.hash, hash(b"fifth"));
         let usage = report.keys[0].1;
         assert_eq!((usage.micros / first, usage.max_micros), (2_000, 2_000));
         assert_eq!(report.keyspaces[0].1.reads, 200_000);

@@ -16,7 +16,8 @@ const LEAST_PREFETCHED: usize = 4;
 impl Node {
     /// Handles one event. Everything that follows from it goes to the outbox before this returns.
     pub fn handle(&mut self, now: Now, input: Input, out: &mut dyn Outbox) {
-        let moment = self.step(now, input, out);
+        let moment = self.moment_of(now, &input);
+        self.route(moment.own, moment.cluster, input, out);
         self.conclude(moment, out);
     }
 
@@ -37,13 +38,17 @@ impl Node {
         if group.len() >= LEAST_PREFETCHED || group.iter().any(is_bundle) {
             self.prefetch(group);
         }
-        let mut inputs = group.drain(..);
+        // An input is large, and a draining iterator would copy it several times.
+        let mut inputs = group.iter_mut();
         while let Some(input) = inputs.next() {
-            let moment = self.step(now, input, out);
+            let moment = self.moment_of(now, input);
+            let input = std::mem::replace(input, Input::Timeout);
+            self.route(moment.own, moment.cluster, input, out);
             if inputs.len() == 0 || self.tracer.is_on() {
                 self.conclude(moment, out);
             }
         }
+        group.clear();
     }
 
     /// Brings the entries of a group's keys into the processor's cache. Nothing is checked yet, so
@@ -68,7 +73,8 @@ impl Node {
                 | Input::PeerRequest {
                     request: PeerRequest::Operate(operation) | PeerRequest::OperateAt(operation, _),
                     ..
-                } => {
+                } if operation.action.is_write() => {
+                    // For the single lookup of a read, hashing its key twice does not pay off.
                     let Operation { keyspace, key, .. } = operation;
                     add(
                         *keyspace,
@@ -107,20 +113,19 @@ impl Node {
         }
     }
 
-    /// Reads the time of an input, and routes it.
+    /// Shows an input to the tracer, and returns its time.
     #[inline(always)]
-    fn step(&mut self, now: Now, input: Input, out: &mut dyn Outbox) -> Moment {
+    fn moment_of(&mut self, now: Now, input: &Input) -> Moment {
         if self.tracer.is_on() {
             let topology = self.gossip.placement().topology();
-            self.tracer.see(now.tick, &input, topology);
+            self.tracer.see(now.tick, input, topology);
         }
-        let is_routine = is_routine(&input);
+        let is_routine = is_routine(input);
         let moment = match self.moment {
             Some(moment) if is_routine && moment.machine == now => moment,
             _ => self.read_time(now),
         };
         self.moment = is_routine.then_some(moment);
-        self.route(moment.own, moment.cluster, input, out);
         moment
     }
 
