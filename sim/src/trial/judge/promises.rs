@@ -202,7 +202,8 @@ impl Case<'_> {
         }
     }
 
-    /// Whether the session of a later operation has made a write, or has read it at `session`.
+    /// Whether the session of a later operation has made a write, or has read it at `session`. A
+    /// failed condition has read all serial writes before it.
     fn is_in_session(self, write: &OpRecord, later: &OpRecord) -> bool {
         let is_own = |it: &OpRecord| {
             it.session == later.session && it.session.is_some() && it.returned < later.invoked
@@ -211,6 +212,9 @@ impl Case<'_> {
             it.intent.level == Consistency::Session
                 && it.has_read()
                 && it.outcome.version == write.outcome.version
+                || it.outcome.status == Status::PreconditionFailed
+                    && write.is_serial()
+                    && write.returned < it.invoked
         };
         is_own(write) || self.key.ops.iter().any(|it| is_own(it) && has_read(it))
     }

@@ -1,10 +1,12 @@
-//! All nodes go back to snapshots of their disks, and nobody is told.
+//! All nodes go back to snapshots of their disks. Either nobody is told, or the operator follows
+//! docs/operations.md, deletes `LIVES`, and is slow to start one node.
 
 use std::time::Duration;
 
 use dunlin_protocol::Version;
 
 use super::Operator;
+use crate::Fault;
 use crate::random::Random;
 use crate::trial::journal::facts::Loss;
 
@@ -27,10 +29,16 @@ impl Operator {
         self.say("restores the snapshots");
         let stopped = journal.stamp();
         members.iter().for_each(|it| net.crash(*it));
+        let is_told = random.chance(0.5);
+        if is_told {
+            let late = members[random.index(members.len())];
+            net.inject(Fault::crash(late).lasting(random.millis(500, 3_000)));
+        }
         tokio::task::yield_now().await;
         net.sleep(Duration::from_millis(2)).await;
-        for (node, files) in members.iter().zip(&snapshots) {
-            net.replace_files(*node, files);
+        for (node, mut files) in members.iter().zip(snapshots) {
+            files.retain(|(name, _)| !is_told || name != "LIVES");
+            net.replace_files(*node, &files);
             net.restart(*node);
         }
         // The next change may begin before a node runs, and must not count on what was undone.
