@@ -6,6 +6,7 @@ use dunlin_client::{Client, Level, NodeId};
 use dunlin_node_core::admin::recovery::{self, Damage};
 use dunlin_node_core::admin::{AdminError, Statuses};
 use dunlin_protocol::Canary;
+use dunlin_protocol::phrase::AWAITS_COPIES;
 use dunlin_sim::{Cluster, Fault, Net, Result};
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -183,6 +184,18 @@ fn a_node_that_joined_after_a_snapshot_does_not_undo_the_rollback() {
     });
 }
 
+type Files = Vec<(String, Vec<u8>)>;
+
+/// Stops these nodes, and puts their copies back as the manual says.
+async fn roll_back(net: &Net, snapshots: Vec<(usize, Files)>) {
+    snapshots.iter().for_each(|(node, _)| net.crash(*node));
+    net.sleep(SECOND).await;
+    for (node, mut files) in snapshots {
+        files.retain(|(name, _)| name != "LIVES");
+        net.replace_files(node, &files);
+    }
+}
+
 /// Rolls back, and starts nodes 1 and 2. Only node 3's copy has the keyspace `late`.
 async fn roll_back_to_staggered_copies(net: &Net) -> Result<Client> {
     let client = net.client().await?;
@@ -192,12 +205,7 @@ async fn roll_back_to_staggered_copies(net: &Net) -> Result<Client> {
     client.create_keyspace("late", &[]).await?;
     net.sleep(3 * SECOND).await;
     snapshots.push((3, net.files(3)));
-    (1..=3).for_each(|node| net.crash(node));
-    net.sleep(SECOND).await;
-    for (node, mut files) in snapshots {
-        files.retain(|(name, _)| name != "LIVES");
-        net.replace_files(node, &files);
-    }
+    roll_back(net, snapshots).await;
     (1..=2).for_each(|node| net.restart(node));
     net.sleep(8 * SECOND).await;
     // A restart does not end the wait.
@@ -206,10 +214,15 @@ async fn roll_back_to_staggered_copies(net: &Net) -> Result<Client> {
     net.restart(1);
     net.sleep(8 * SECOND).await;
     let client = net.client_with(|it| it.contact_points.truncate(1)).await?;
-    client.put("key", 1).await?;
-    let refused = client.create_keyspace("fresh", &[]).await;
-    let refused = refused.expect_err("it waits").to_string();
-    assert!(refused.contains("waits for node 3"), "{refused}");
+    assert!(client.get("key").await?.is_none());
+    for refused in [
+        client.put("key", 1).await.err(),
+        client.put("key", 1).if_absent().await.err(),
+        client.create_keyspace("fresh", &[]).await.err(),
+    ] {
+        let refused = refused.expect("it waits").to_string();
+        assert!(refused.contains(AWAITS_COPIES), "{refused}");
+    }
     Ok(client)
 }
 
@@ -219,6 +232,7 @@ fn copies_from_different_moments_never_give_one_epoch_two_topologies() {
         let client = roll_back_to_staggered_copies(&net).await?;
         net.restart(3);
         net.sleep(3 * SECOND).await;
+        client.put("key", 1).await?;
         client.create_keyspace("fresh", &[]).await?;
         let topology = client.refresh_topology().await?;
         let exists = |name: &&str| topology.keyspace_named(name).is_some();
@@ -235,6 +249,7 @@ fn a_node_that_had_never_started_waits_after_a_rollback_too() {
         assert!(net.files(new).iter().all(|(name, _)| name != "LIVES"));
         let client = roll_back_to_staggered_copies(&net).await?;
         net.restart(new);
+        assert!(client.put("key", 1).await.is_err(), "it waits");
         for _ in 0..2 {
             let refused = client.create_keyspace("fresh", &[]).await;
             assert!(refused.is_err(), "it waits");
@@ -243,6 +258,38 @@ fn a_node_that_had_never_started_waits_after_a_rollback_too() {
         assert!(status.reason.contains("waits for node 3"));
         Ok(())
     });
+}
+
+#[test]
+fn a_rollback_waits_for_a_node_that_only_its_own_copy_shows_running() {
+    for returns in [true, false] {
+        cluster().run(async move |net| {
+            let new = net.add_node().await?;
+            net.crash(new);
+            net.sleep(3 * SECOND).await;
+            let mut snapshots = Vec::from([1, 2, 3].map(|node| (node, net.files(node))));
+            net.restart(new);
+            net.rebalanced().await;
+            net.client().await?.create_keyspace("late", &[]).await?;
+            net.sleep(3 * SECOND).await;
+            snapshots.push((new, net.files(new)));
+            roll_back(&net, snapshots).await;
+            (1..=3).for_each(|node| net.restart(node));
+            net.sleep(8 * SECOND).await;
+            let client = net.client_with(|it| it.contact_points.truncate(1)).await?;
+            assert!(client.create_keyspace("fresh", &[]).await.is_err());
+            if !returns {
+                recovery::accept_loss(&client, &assess(&client).await?).await?;
+            }
+            net.restart(new);
+            net.sleep(5 * SECOND).await;
+            client.create_keyspace("fresh", &[]).await?;
+            client.in_keyspace("fresh").put("key", 1).await?;
+            let topology = client.refresh_topology().await?;
+            assert_eq!(topology.keyspace_named("late").is_some(), returns);
+            Ok(())
+        });
+    }
 }
 
 #[test]

@@ -112,9 +112,12 @@ async fn look(client: &Client, statuses: &Statuses) -> Result<Damage, AdminError
     }
     let is_silent = |node: &NodeId| !statuses.answers.get(node).is_some_and(Result::is_ok);
     let members = topology.members.iter().map(|member| member.id);
-    // One that never ran had nothing.
-    let silent = members.filter(|node| is_silent(node) && !topology.newcomers.contains_key(node));
-    let gone: BTreeSet<NodeId> = silent.collect();
+    let is_awaiting = statuses
+        .answering()
+        .any(|it| it.reason.contains(dunlin_protocol::phrase::AWAITS_COPIES));
+    // One that never ran had nothing. After a rollback, only its own copy shows whether it ran.
+    let may_have_run = |node: &NodeId| is_awaiting || !topology.newcomers.contains_key(node);
+    let gone = BTreeSet::from_iter(members.filter(is_silent).filter(may_have_run));
     let seen = statuses.answering().flat_map(|status| &status.members);
     let mut seen = seen.filter(|member| member.alive && gone.contains(&member.node));
     if let Some(member) = seen.next() {
@@ -139,10 +142,7 @@ async fn look(client: &Client, statuses: &Statuses) -> Result<Damage, AdminError
     });
     Ok(Damage {
         unaware: unaware.map(|status| status.node).collect(),
-        is_awaiting: !gone.is_empty()
-            && statuses
-                .answering()
-                .any(|it| it.reason.contains(dunlin_protocol::phrase::AWAITS_COPIES)),
+        is_awaiting: is_awaiting && !gone.is_empty(),
         damaged: damaged.collect(),
         undecided: Undecided::default(),
         survivors: (statuses.answering().map(|status| status.node))

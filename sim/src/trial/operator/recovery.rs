@@ -11,7 +11,8 @@ use dunlin_node_core::admin::loss::{self, Doubt, KeyspaceLoss};
 use dunlin_node_core::admin::recovery::{Damage, Progress, Undecided};
 use dunlin_node_core::admin::region_loss::RegionLoss;
 use dunlin_node_core::admin::{AdminError, Statuses, recovery};
-use dunlin_protocol::phrase::{STOP_NODE, STRANGERS};
+use dunlin_protocol::message::ReplyBody;
+use dunlin_protocol::phrase::{AWAITS_COPIES, STOP_NODE, STRANGERS};
 use dunlin_protocol::{
     Holder, KeyspaceId, Member, NodeId, PartitionId, Replicas, Serial, Stamp, Tick, Version,
 };
@@ -350,6 +351,15 @@ impl Operator {
             || ids.any(|id| topology.partitioning.all().any(|it| is_stuck(id, it)))
     }
 
+    /// Whether `status` says that a node waits for others after a rollback.
+    fn awaits_copies(&self) -> bool {
+        let status = |node| self.world().machine(node).probe()?.status();
+        let mut statuses = self.world().members().into_iter().filter_map(status);
+        statuses.any(
+            |it| matches!(it, ReplyBody::Status { reason, .. } if reason.contains(AWAITS_COPIES)),
+        )
+    }
+
     /// Does what `status` advises once the faults have ended, but only where the manual says that
     /// it takes an operator. Never returns.
     pub(in crate::trial) async fn attend(self: Rc<Self>) {
@@ -370,7 +380,9 @@ impl Operator {
             };
             let newcomers = topology.newcomers.keys();
             let newcomers = newcomers.filter_map(|it| topology.member(*it));
+            let mut is_awaited = false;
             for node in newcomers.filter(is_gone).map(|it| it.id) {
+                is_awaited = self.awaits_copies();
                 self.say(format!(
                     "removes node {node}, which was lost while it was new"
                 ));
@@ -378,7 +390,7 @@ impl Operator {
                     .await
                     .ok();
             }
-            let is_stuck = self.needs_recovery();
+            let is_stuck = is_awaited || self.needs_recovery();
             if std::mem::replace(&mut was_stuck, is_stuck) && is_stuck {
                 match Box::pin(self.recover()).await {
                     // What is left may need a moment to heal.

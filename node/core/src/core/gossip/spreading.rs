@@ -51,9 +51,9 @@ impl Gossip {
                 && (is_ahead || !peers.has_epoch(*node, Epoch(0)))
                 && !topology.has_given_up(|it| it == *node)
         };
+        // One that is new in this topology may have run before its own copy was made.
         let members = topology.members.iter().map(|it| it.id);
-        let started = members.filter(|it| !topology.newcomers.contains_key(it));
-        let unmet = BTreeSet::from_iter(started.filter(is_unmet));
+        let unmet = BTreeSet::from_iter(members.filter(is_unmet));
         if unmet.is_empty() && self.lives.is_rolled_back() {
             self.lives.end_rollback();
         }

@@ -319,6 +319,10 @@ impl Node {
                     .handle_connected(node, life, now, &mut self.peers, out);
                 if self.gossip.is_founded() {
                     self.with_machines(judging, out, |it, cx| it.handle_connected(node, cx));
+                    // A peer that had never started must learn of a rollback before it serves.
+                    if self.gossip.lives.is_rolled_back() {
+                        self.send_notice(judging, out);
+                    }
                 }
             }
             Input::Disowned { by, status, why } => {
@@ -426,7 +430,7 @@ impl Node {
         self.with_machines(judging, out, Machines::handle_timeout);
         if self.next_round() <= now.tick {
             self.shedding.handle_round(now.tick);
-            self.machines.jobs.topology.unmet = self.gossip.unmet_since_rollback(&self.peers);
+            self.review_rollback();
             self.send_notice(judging, out);
             self.with_machines(judging, out, Machines::handle_round);
             self.heal(judging, out);

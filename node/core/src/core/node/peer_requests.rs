@@ -70,7 +70,11 @@ impl Node {
                 Some((asker, self.machines.jobs.scheduler.answer()))
             }
             PeerRequest::Repair(RepairRequest::Notice(notice)) => {
+                let is_rolled_back = notice.is_rolled_back;
                 self.peers.note(from, notice, now.tick);
+                if is_rolled_back {
+                    self.review_rollback();
+                }
                 Some((asker, PeerReplyBody::Pong))
             }
             PeerRequest::Contended((keyspace, key)) => {

@@ -8,7 +8,9 @@ use dunlin_protocol::availability::Report;
 use dunlin_protocol::message::{
     ClientRequest, Health, NodeSettings, NodeSummary, Notice, PeerRequest, RepairRequest, ReplyBody,
 };
-use dunlin_protocol::{Canary, KeyspaceId, Moving, NodeList, Now, Replicas, Status, Tick, Version};
+use dunlin_protocol::{
+    Canary, KeyspaceId, Moving, NodeList, Now, Replicas, Right, Status, Tick, Version,
+};
 
 use super::Node;
 use super::time::explain;
@@ -197,6 +199,25 @@ impl Node {
         let is_displaced = self.unstored.age(now) >= LAGGING_AFTER
             && (request.needs()).is_some_and(|it| topologies.is_displacing(it.0));
         (is_asked || is_displaced).then(|| (Status::NotReady, Report::OLD_TOPOLOGY.to_owned()))
+    }
+
+    /// Notes which members this node still awaits after a rollback.
+    pub(super) fn review_rollback(&mut self) {
+        self.machines.jobs.topology.unmet = self.gossip.unmet_since_rollback(&self.peers);
+    }
+
+    /// Returns the refusal of a write while members are awaited. A later topology in their copies
+    /// may have moved the key already, and nothing would take the write to its new replicas.
+    #[inline]
+    pub(super) fn early_write(&mut self, request: &ClientRequest) -> Option<(Status, String)> {
+        let waits =
+            self.gossip.lives.is_rolled_back() || !self.machines.jobs.topology.unmet.is_empty();
+        if !waits || !matches!(request.needs(), Some((_, Right::Write))) {
+            return None;
+        }
+        self.review_rollback();
+        let wait = self.machines.jobs.topology.awaited_copies()?;
+        Some((Status::NotReady, format!("it takes no writes yet: {wait}")))
     }
 
     /// For how long the disk has made no progress. The clock's reserve shows that on an idle node.
