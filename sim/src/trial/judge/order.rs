@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use dunlin_protocol::{Stamp, Tick};
+use dunlin_protocol::{Mutation, Stamp, Tick};
 
 use super::{Case, Findings};
 use crate::machine::clock::EPOCH;
@@ -33,6 +33,13 @@ impl Case<'_> {
             };
             let has_followed = |it: &&OpRecord| it.is_at_quorum && ended + tolerance < it.invoked;
             for later in writes().filter(has_followed) {
+                // Two deletes of a field's one version leave the same tombstone (M2).
+                let is_delete = |it: &OpRecord| it.mutation() == Some(&Mutation::Delete);
+                let is_same =
+                    self.key.subject.cell().is_some() && earlier.written() == later.written();
+                if is_same && is_delete(earlier) && is_delete(later) {
+                    continue;
+                }
                 let is_beaten = earlier.outcome.version > later.outcome.version;
                 let seen = sightings
                     .iter()

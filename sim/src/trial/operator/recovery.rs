@@ -351,8 +351,11 @@ impl Operator {
             || ids.any(|id| topology.partitioning.all().any(|it| is_stuck(id, it)))
     }
 
-    /// Whether `status` says that a node waits for others after a rollback.
-    fn awaits_copies(&self) -> bool {
+    /// Whether a member is lost, and `status` says that a node waits for it after a rollback.
+    fn awaits_lost_copy(&self) -> bool {
+        if !(self.journal.topology().members.iter()).any(|it| self.is_lost(it.id)) {
+            return false;
+        }
         let status = |node| self.world().machine(node).probe()?.status();
         let mut statuses = self.world().members().into_iter().filter_map(status);
         statuses.any(
@@ -380,9 +383,7 @@ impl Operator {
             };
             let newcomers = topology.newcomers.keys();
             let newcomers = newcomers.filter_map(|it| topology.member(*it));
-            let mut is_awaited = false;
             for node in newcomers.filter(is_gone).map(|it| it.id) {
-                is_awaited = self.awaits_copies();
                 self.say(format!(
                     "removes node {node}, which was lost while it was new"
                 ));
@@ -390,7 +391,7 @@ impl Operator {
                     .await
                     .ok();
             }
-            let is_stuck = is_awaited || self.needs_recovery();
+            let is_stuck = self.needs_recovery() || self.awaits_lost_copy();
             if std::mem::replace(&mut was_stuck, is_stuck) && is_stuck {
                 match Box::pin(self.recover()).await {
                     // What is left may need a moment to heal.

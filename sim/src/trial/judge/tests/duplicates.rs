@@ -91,3 +91,17 @@ fn a_late_copy_must_not_follow_a_later_write() {
     let ops = vec![copied, put(4, Level::Serial), seen];
     check(&facts(ops), Some(LaterWins));
 }
+
+#[test]
+fn a_session_keeps_what_a_failed_condition_has_seen() {
+    for (session, broken) in [(1, Some(SessionsHold)), (2, None)] {
+        let mut failed = write(5, Level::Serial, vec![Condition::Present], value(5, 0));
+        (failed.session, failed.outcome) = (Some(1), Outcome::of(Status::PreconditionFailed));
+        let mut stale = read(7, Some(1));
+        stale.intent.level = dunlin_protocol::Consistency::Session;
+        (stale.session, stale.is_at_quorum) = (Some(session), false);
+        let delete = write(3, Level::Serial, Vec::new(), Mutation::Delete);
+        let ops = vec![put(1, Level::Serial), delete, failed, stale];
+        check(&facts(ops), broken);
+    }
+}
