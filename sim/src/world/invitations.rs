@@ -122,11 +122,23 @@ impl World {
                 }
                 // The invitation or the issuer was lost with its replicas.
                 Status::InvitationEnded | Status::InvalidConfig => invitation = None,
+                // The lost member has to be replaced first, and that waits for this turn.
+                Status::Unavailable if self.has_lost_system() => return None,
                 _ => {}
             }
             sleep(BACKOFF).await;
         }
         None
+    }
+
+    /// Whether lost machines leave a partition of `system` without a quorum.
+    fn has_lost_system(&self) -> bool {
+        let topology = self.last_topology();
+        let machine = |node: NodeId| self.machines.get(node.0 as usize - 1);
+        let is_left = |node| machine(node).is_none_or(|it| it.role() != Role::Gone);
+        (topology.partitioning.all())
+            .filter_map(|it| topology.replicas(dunlin_protocol::KeyspaceId::SYSTEM, it))
+            .any(|it| !it.has_quorum(is_left))
     }
 
     async fn create_invitation(
