@@ -189,7 +189,7 @@ fn lost_regions(topology: &Topology, reports: &Reports) -> Vec<Consequence> {
 /// Returns the consequences for keyspaces that have the same replicas.
 fn of_keyspaces(topology: &Topology, reports: &Reports, group: &[&Keyspace]) -> Vec<Consequence> {
     let coverage = Coverage::of(topology, group[0], reports);
-    let (lack, shortfalls) = (worst_lack(&coverage), shortfalls(topology, group));
+    let (lack, shortfalls) = (worst_lack(&coverage, reports), shortfalls(topology, group));
     if lack.is_none() && shortfalls.is_empty() {
         return Vec::new();
     }
@@ -219,14 +219,15 @@ fn of_keyspaces(topology: &Topology, reports: &Reports, group: &[&Keyspace]) -> 
         .collect()
 }
 
-fn worst_lack(coverage: &Coverage<'_>) -> Option<(Impact, String)> {
+fn worst_lack(coverage: &Coverage<'_>, reports: &Reports) -> Option<(Impact, String)> {
+    let no_writes = if reports.coordinators().any(|(_, it)| it.awaits_copies) {
+        "the wait after a rollback leaves no write quorum"
+    } else {
+        "full or failed disks leave no write quorum"
+    };
     for (access, impact, lack) in [
         (Access::Read, Impact::NoQuorum, "there is no quorum"),
-        (
-            Access::Write,
-            Impact::NoWriteQuorum,
-            "full or failed disks leave no write quorum",
-        ),
+        (Access::Write, Impact::NoWriteQuorum, no_writes),
         (
             Access::CertainWrite,
             Impact::QuorumAtRisk,

@@ -26,6 +26,8 @@ pub struct Report {
     has_old_topology: bool,
     has_hung_disk: bool,
     has_full_disk: bool,
+    /// Whether it coordinates no write after a rollback. It still stores those of others.
+    pub(super) awaits_copies: bool,
     pub(super) decides_serial: bool,
     /// The nodes that it reaches, including itself.
     pub(super) reaches: BTreeSet<NodeId>,
@@ -63,6 +65,7 @@ impl Report {
             has_old_topology: reason.starts_with(Self::OLD_TOPOLOGY),
             has_hung_disk: reason.starts_with(Self::DISK_HANGS),
             has_full_disk: health == Health::Full || reason.starts_with(Self::DISK_FULL),
+            awaits_copies: reason.contains(crate::phrase::AWAITS_COPIES),
             decides_serial: !reason.starts_with(Self::REGIONAL_CLOCK),
             reaches,
         }
@@ -135,6 +138,7 @@ impl Reports {
     /// Returns the replicas of a partition that a coordinator can use.
     pub(super) fn usable(&self, by: &Report, list: &PreferenceList, access: Access) -> ReplicaSet {
         let serves = |node| match (access, self.all.get(node)) {
+            (Access::Write | Access::CertainWrite, _) if by.awaits_copies => false,
             (Access::Read, _) | (Access::Write, None) => true,
             (Access::Write, Some(own)) => own.takes_writes(),
             (Access::CertainWrite, own) => own.is_some_and(Report::is_healthy),

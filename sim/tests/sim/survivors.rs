@@ -215,6 +215,8 @@ async fn roll_back_to_staggered_copies(net: &Net) -> Result<Client> {
     net.sleep(8 * SECOND).await;
     let client = net.client_with(|it| it.contact_points.truncate(1)).await?;
     assert!(client.get("key").await?.is_none());
+    let system = client.in_keyspace("system");
+    system.delete(dunlin_protocol::system::INVITATIONS).await?;
     for refused in [
         client.put("key", 1).await.err(),
         client.put("key", 1).if_absent().await.err(),
@@ -256,6 +258,13 @@ fn a_node_that_had_never_started_waits_after_a_rollback_too() {
         }
         let status = client.status_of(NodeId(new as u64), SECOND).await?;
         assert!(status.reason.contains("waits for node 3"));
+        // It remembers that without the nodes that have told it.
+        [1, 2, new].into_iter().for_each(|node| net.crash(node));
+        net.sleep(SECOND).await;
+        net.restart(new);
+        net.sleep(15 * SECOND).await;
+        let status = client.status_of(NodeId(new as u64), SECOND).await?;
+        assert!(status.reason.contains(AWAITS_COPIES), "{}", status.reason);
         Ok(())
     });
 }
@@ -290,6 +299,24 @@ fn a_rollback_waits_for_a_node_that_only_its_own_copy_shows_running() {
             Ok(())
         });
     }
+}
+
+#[test]
+fn one_node_that_waits_after_a_rollback_holds_up_no_other() {
+    Cluster::new(4).seeds(0..1).run(async |net| {
+        net.sleep(3 * SECOND).await;
+        (2..=4).for_each(|node| net.crash(node));
+        roll_back(&net, vec![(1, net.files(1))]).await;
+        (1..=3).for_each(|node| net.restart(node));
+        net.sleep(8 * SECOND).await;
+        let client = net.client().await?;
+        for node in 1..=3 {
+            let status = client.status_of(NodeId(node), SECOND).await?;
+            assert_eq!(status.reason.contains(AWAITS_COPIES), node == 1);
+        }
+        client.put("key", 1).await?;
+        Ok(())
+    });
 }
 
 #[test]

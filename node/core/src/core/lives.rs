@@ -39,9 +39,10 @@ pub struct Lives {
     /// releases ignore and drop the field.
     #[serde(default)]
     is_rolled_back: bool,
-    /// Whether this node has met all members since then, even if others still wait.
+    /// Whether this node began without a history, and has not met all members yet. Only others can
+    /// tell it then that it is a copy from before its first start.
     #[serde(default)]
-    has_met_all: bool,
+    is_new: bool,
     /// The life of each member before the one in `seen`.
     #[serde(skip)]
     earlier: BTreeMap<NodeId, Life>,
@@ -175,6 +176,7 @@ impl Lives {
     pub(crate) fn unstored(is_rolled_back: bool) -> Self {
         Self {
             is_rolled_back,
+            is_new: !is_rolled_back,
             unkept: Unkept::Life,
             ..Self::default()
         }
@@ -184,13 +186,18 @@ impl Lives {
         self.is_rolled_back
     }
 
-    pub(crate) fn has_met_all(&self) -> bool {
-        self.has_met_all
+    pub(crate) fn is_new(&self) -> bool {
+        self.is_new
     }
 
-    /// Notes that all members have run since the rollback.
+    /// Notes that another node has told this new one of a rollback.
+    pub(crate) fn begin_rollback(&mut self) {
+        (self.is_rolled_back, self.is_new, self.unkept) = (true, false, Unkept::Life);
+    }
+
+    /// Notes that all members have run since the rollback, or since the first start.
     pub(crate) fn end_rollback(&mut self) {
-        (self.is_rolled_back, self.has_met_all, self.unkept) = (false, true, Unkept::Life);
+        (self.is_rolled_back, self.is_new, self.unkept) = (false, false, Unkept::Life);
     }
 
     /// Encodes what is known if it has to be stored now.

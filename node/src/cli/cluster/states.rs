@@ -5,7 +5,6 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use dunlin_client::{ClusterStatus, Error, Health, NodeId};
 use dunlin_protocol::availability::{Access, Report, Reports};
-use dunlin_protocol::phrase::AWAITS_COPIES;
 use dunlin_protocol::{Epoch, NodeList, PreferenceList, Replicas, Status, Topology};
 
 /// The answer of each member, or the error if it did not answer.
@@ -210,11 +209,9 @@ impl States {
     fn writes_to(&self, replicas: &BTreeSet<&Replicas>) -> QuorumWrites {
         let lists: Vec<_> = replicas.iter().map(|r| PreferenceList::new(r)).collect();
         let reports = self.reports();
-        let waits = |(_, it): (_, &Answer)| it.reason.contains(AWAITS_COPIES);
-        if self.answers().all(waits) {
-            QuorumWrites::Fail
-        } else if !self.answers().any(waits)
-            && (lists.iter()).all(|it| reports.has_quorum(it, Access::CertainWrite))
+        if lists
+            .iter()
+            .all(|it| reports.has_quorum(it, Access::CertainWrite))
         {
             QuorumWrites::Work
         } else if lists.iter().any(|it| reports.has_quorum(it, Access::Write)) {

@@ -39,9 +39,10 @@ impl Gossip {
     /// Returns the members whose copies may hold a later topology, because they have not run since
     /// a rollback, or because their topology has not arrived yet.
     pub(crate) fn unmet_since_rollback(&mut self, peers: &Peers) -> BTreeSet<NodeId> {
-        // A node that had never started before its copy was made cannot tell by itself.
-        let is_told = peers.reports_rollback() && !self.lives.has_met_all();
-        if !self.lives.is_rolled_back() && !is_told {
+        if self.lives.is_new() && peers.reports_rollback() {
+            self.lives.begin_rollback();
+        }
+        if !self.is_founded() || !self.lives.is_rolled_back() && !self.lives.is_new() {
             return BTreeSet::new();
         }
         let topology = self.placement().topology();
@@ -53,9 +54,11 @@ impl Gossip {
         };
         // One that is new in this topology may have run before its own copy was made.
         let members = topology.members.iter().map(|it| it.id);
-        let unmet = BTreeSet::from_iter(members.filter(is_unmet));
-        if unmet.is_empty() && self.lives.is_rolled_back() {
+        let mut unmet = BTreeSet::from_iter(members.filter(is_unmet));
+        if unmet.is_empty() {
             self.lives.end_rollback();
+        } else if self.lives.is_new() {
+            unmet.clear();
         }
         unmet
     }

@@ -8,6 +8,7 @@ use dunlin_protocol::availability::Report;
 use dunlin_protocol::message::{
     ClientRequest, Health, NodeSettings, NodeSummary, Notice, PeerRequest, RepairRequest, ReplyBody,
 };
+use dunlin_protocol::system::{INVITATIONS, ISSUER};
 use dunlin_protocol::{
     Canary, KeyspaceId, Moving, NodeList, Now, Replicas, Right, Status, Tick, Version,
 };
@@ -210,9 +211,14 @@ impl Node {
     /// may have moved the key already, and nothing would take the write to its new replicas.
     #[inline]
     pub(super) fn early_write(&mut self, request: &ClientRequest) -> Option<(Status, String)> {
-        let waits =
-            self.gossip.lives.is_rolled_back() || !self.machines.jobs.topology.unmet.is_empty();
-        if !waits || !matches!(request.needs(), Some((_, Right::Write))) {
+        if !self.gossip.lives.is_rolled_back() || request.needs()?.1 != Right::Write {
+            return None;
+        }
+        // An awaited node may need a new certificate, and a lost invitation does no harm.
+        if let ClientRequest::Operate(it) | ClientRequest::OperateAt(it, _) = request
+            && it.keyspace == KeyspaceId::SYSTEM
+            && [INVITATIONS, ISSUER].contains(&it.key.as_bytes())
+        {
             return None;
         }
         self.review_rollback();
