@@ -304,7 +304,8 @@ fn a_rollback_waits_for_a_node_that_only_its_own_copy_shows_running() {
 #[test]
 fn one_node_that_waits_after_a_rollback_holds_up_no_other() {
     Cluster::new(4).seeds(0..1).run(async |net| {
-        net.sleep(3 * SECOND).await;
+        // The nodes have met, and stored that.
+        net.sleep(15 * SECOND).await;
         (2..=4).for_each(|node| net.crash(node));
         roll_back(&net, vec![(1, net.files(1))]).await;
         (1..=3).for_each(|node| net.restart(node));

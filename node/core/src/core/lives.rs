@@ -197,7 +197,13 @@ impl Lives {
 
     /// Notes that all members have run since the rollback, or since the first start.
     pub(crate) fn end_rollback(&mut self) {
-        (self.is_rolled_back, self.is_new, self.unkept) = (false, false, Unkept::Life);
+        // A new node can store that later, with its next marks.
+        let unkept = if self.is_new {
+            Unkept::Marks
+        } else {
+            Unkept::Life
+        };
+        (self.is_rolled_back, self.is_new, self.unkept) = (false, false, self.unkept.max(unkept));
     }
 
     /// Encodes what is known if it has to be stored now.
