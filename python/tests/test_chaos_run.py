@@ -39,9 +39,11 @@ def add(_):
 """,
 }
 COUNTING = """
-import dunlin, os, subprocess, sys
+import dunlin, os, subprocess, sys, time
 db, count, missing = dunlin.Client(), 0, {("in doubt", 0), ("in doubt", 1), ("refused", 0)}
-for _ in range(5000):
+# Refusals come in one of 100 slots of 100 ms, however many calls fit into those.
+end = time.monotonic() + 100
+while time.monotonic() < end:
     answer, before, count = add(db), count, int(db.get("n", level="serial") or 0)
     assert (answer, count - before) not in {("done", 0), ("refused", 1)} and count - before < 2
     if not (missing := missing - {(answer, count - before)}):

@@ -242,7 +242,7 @@ fn a_node_behind_slow_links_is_avoided() {
 #[test]
 #[ignore = "long"]
 fn a_node_behind_lossy_links_is_avoided() {
-    // Other seeds miss the grace period (docs/reference/known-issues.md, "Slow nodes").
+    // Other seeds miss the grace period (docs/reference/known-issues.md, "Slow links").
     let fault = || bad_links(&EVERYBODY, 0.5, Duration::ZERO);
     check_with([0, 1, 2, 4, 4], fault);
 }
