@@ -26,7 +26,7 @@ pub struct Report {
     has_old_topology: bool,
     has_hung_disk: bool,
     has_full_disk: bool,
-    /// Whether it coordinates no write after a rollback. It still stores those of others.
+    /// Whether it refuses clients' writes after a rollback. As a replica, it still stores writes.
     pub(super) awaits_copies: bool,
     pub(super) decides_serial: bool,
     /// The nodes that it reaches, including itself.

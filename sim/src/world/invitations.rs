@@ -122,7 +122,7 @@ impl World {
                 }
                 // The invitation or the issuer was lost with its replicas.
                 Status::InvitationEnded | Status::InvalidConfig => invitation = None,
-                // The lost member has to be replaced first, and that waits for this turn.
+                // The lost member must be replaced first, which needs the lock `joining`.
                 Status::Unavailable if self.has_lost_system() => return None,
                 _ => {}
             }

@@ -39,8 +39,8 @@ pub struct Lives {
     /// releases ignore and drop the field.
     #[serde(default)]
     is_rolled_back: bool,
-    /// Whether this node began without a history, and has not met all members yet. Only others can
-    /// tell it then that it is a copy from before its first start.
+    /// Whether this node has not met all members since its first start. Its directory may be a copy
+    /// from before that start, so it learns of a rollback only from other nodes.
     #[serde(default)]
     is_new: bool,
     /// The life of each member before the one in `seen`.

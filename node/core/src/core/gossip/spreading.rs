@@ -52,7 +52,7 @@ impl Gossip {
                 && (is_ahead || !peers.has_epoch(*node, Epoch(0)))
                 && !topology.has_given_up(|it| it == *node)
         };
-        // One that is new in this topology may have run before its own copy was made.
+        // Newcomers count too: one may have run before its own copy was made.
         let members = topology.members.iter().map(|it| it.id);
         let mut unmet = BTreeSet::from_iter(members.filter(is_unmet));
         if unmet.is_empty() {
