@@ -23,6 +23,7 @@ mod renames;
 mod repeat;
 mod resuming;
 mod retries;
+mod rollbacks;
 mod sessions;
 mod slow_nodes;
 #[cfg(feature = "trial")]

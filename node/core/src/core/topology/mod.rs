@@ -145,8 +145,8 @@ struct Proposal {
 enum Step {
     #[default]
     Idle,
-    /// Reads the present topology. The node had this epoch when it began.
-    Reading(Epoch),
+    /// Reads the present topology.
+    Reading,
     /// Waits for a computation that began in this epoch. The condition is for the proposal.
     Computing(Epoch, Condition),
     /// Waits until this node has adopted a newer topology that it read.
@@ -285,7 +285,7 @@ impl Reconfigurer {
         if !matches!(self.step, Step::Idle) || self.wanted.is_empty() {
             return;
         }
-        self.step = Step::Reading(cx.placement.epoch());
+        self.step = Step::Reading;
         let Some(op_id) = self.generate_op_id(cx) else {
             return;
         };
@@ -343,13 +343,7 @@ impl Reconfigurer {
     /// Takes the outcome of an operation on the topology.
     fn take_topology(&mut self, outcome: Outcome, cx: &mut JobContext<'_, '_>) {
         match std::mem::take(&mut self.step) {
-            // The first topology may have been stored since the keepers answered.
-            Step::Reading(epoch)
-                if outcome.status == Status::NotFound && epoch != cx.placement.epoch() =>
-            {
-                self.next_change(cx)
-            }
-            Step::Reading(_) => self.change(outcome, cx),
+            Step::Reading => self.change(outcome, cx),
             // It was decided under keepers that began after it.
             Step::Writing(proposal) | Step::Asking(proposal)
                 if outcome.status == Status::Ok
@@ -406,20 +400,15 @@ impl Reconfigurer {
         }
         let own = cx.placement.topology();
         match (read.status, &read.content) {
-            // Nothing has changed since the founding, or since a topology was imposed.
-            (Status::NotFound, _) if own.keepers.began_in(own.epoch) => {
-                self.plan_own(Condition::Absent, cx)
-            }
+            // Nothing has changed since the founding, or since a topology was imposed. Or the
+            // keepers were rolled back to that time. In any other case the condition fails.
+            (Status::NotFound, _) => self.plan_own(Condition::Absent, cx),
             (Status::Ok, Some(Content::Value(value, _))) => {
                 let value = value.clone();
                 self.step = Step::Computing(own.epoch, Condition::Version(read.version));
                 self.computation = Some(Computation::new(move || {
                     Product::Stored(decode_extended(&value))
                 }));
-            }
-            (Status::NotFound, _) => {
-                let message = "the members that keep the topology have lost it";
-                self.end_change(Outcome::because(Status::Corruption, message), cx);
             }
             _ => self.end_change(read, cx),
         }
