@@ -50,6 +50,8 @@ pub use forms::{ParseDurationError, parse_duration, parse_ttl};
 pub use frame::outgoing::Outgoing;
 pub use frame::trace_parent::{ParseTraceError, TraceParent};
 pub use hooks::canary::Canary;
+#[doc(hidden)]
+pub use hooks::handshakes::CheapHandshakes;
 pub use hooks::mark::Mark;
 pub use id::{BootNumber, ClusterId, DataId, Epoch, KeyspaceId, NodeId, PartitionId, UploadId};
 pub use key::cell::{Cell, CollectionKind};

@@ -3,8 +3,8 @@
 use std::fmt;
 use std::sync::Arc;
 
-use dunlin_protocol::Rights;
 use dunlin_protocol::forms::clean_pem;
+use dunlin_protocol::{CheapHandshakes, Rights};
 use quinn::crypto::rustls::QuicClientConfig;
 use rustls::client::Resumption;
 use rustls::crypto::CryptoProvider;
@@ -108,6 +108,9 @@ pub(crate) fn provider() -> CryptoProvider {
     provider
         .cipher_suites
         .sort_by_key(|suite| suite.suite() != FASTEST);
+    if CheapHandshakes::are_on() {
+        provider.kx_groups = vec![rustls::crypto::ring::kx_group::X25519];
+    }
     provider
 }
 

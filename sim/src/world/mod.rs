@@ -19,7 +19,7 @@ use std::time::Duration;
 
 use dunlin_client::Credentials;
 use dunlin_membership::{Founders, Placement};
-use dunlin_protocol::{DataId, Member, NodeId, Partitioning, Tick};
+use dunlin_protocol::{CheapHandshakes, DataId, Member, NodeId, Partitioning, Tick};
 use tokio::sync::Mutex;
 use tokio::sync::mpsc::UnboundedSender;
 
@@ -114,6 +114,7 @@ pub(crate) struct World {
     medium: Medium,
     credentials: Credentials,
     certificates: Certificates,
+    _handshakes: CheapHandshakes,
     facts: Rc<RefCell<Facts>>,
     /// Held while a machine joins, so that each gets its number as its id.
     joining: Mutex<()>,
@@ -164,6 +165,7 @@ impl World {
         let trace = Trace::new(verbose);
         let network = SharedNetwork::new(&random.fork("network", 0), regions, trace);
         let sound = "certificates from fixed keys are sound";
+        let handshakes = CheapHandshakes::begin();
         let certificates = Certificates::new().expect(sound);
         let facts = Rc::<RefCell<Facts>>::default();
         let hunted = Hunted::default();
@@ -204,6 +206,7 @@ impl World {
             medium,
             credentials: certificates.of_clients().expect(sound),
             certificates,
+            _handshakes: handshakes,
             facts,
             joining: Mutex::new(()),
             random: random.fork("world", 0).into(),

@@ -16,7 +16,7 @@ mod key;
 
 use std::sync::Arc;
 
-use dunlin_protocol::{Millis, NodeId, Rights};
+use dunlin_protocol::{CheapHandshakes, Millis, NodeId, Rights};
 use quinn::crypto::rustls::{QuicClientConfig, QuicServerConfig};
 use rustls::client::danger::ServerCertVerifier;
 use rustls::client::{Resumption, WebPkiServerVerifier, verify_server_name};
@@ -274,6 +274,9 @@ fn provider() -> Arc<CryptoProvider> {
     provider
         .cipher_suites
         .sort_by_key(|suite| suite.suite() != FASTEST);
+    if CheapHandshakes::are_on() {
+        provider.kx_groups = vec![rustls::crypto::ring::kx_group::X25519];
+    }
     Arc::new(provider)
 }
 

@@ -1,4 +1,5 @@
 use dunlin_protocol::Millis;
+use rustls::NamedGroup;
 
 use super::*;
 use crate::shell::wall_clock::system_time;
@@ -14,6 +15,16 @@ fn a_ca_is_stored_and_loaded_and_its_nodes_fit() {
         )
         .expect("issued");
     NodeTls::new(NodeId(7), made.cert_pem(), &cert).expect("fits");
+}
+
+#[test]
+fn only_a_simulation_does_without_the_strongest_key_exchange() {
+    let has_p384 = || (provider().kx_groups.iter()).any(|it| it.name() == NamedGroup::secp384r1);
+    let simulation = CheapHandshakes::begin();
+    assert!(!has_p384());
+    assert!(std::thread::spawn(has_p384).join().expect("it ends"));
+    drop(simulation);
+    assert!(has_p384());
 }
 
 #[test]
