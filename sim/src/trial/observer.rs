@@ -21,6 +21,8 @@ const LOOKS: (Duration, usize) = (Duration::from_millis(100), 6);
 const LOOKS_IN_GRACE: u32 = 40;
 /// A node accepts a step of its clock after this time at the earliest.
 const ACCEPTS_AFTER: Duration = Duration::from_secs(300);
+/// A node's time can differ from its clock by this much without being held back.
+const CLOCK_ROUNDING: Duration = Duration::from_millis(10);
 /// An imposed topology skips at least so many epochs.
 const IMPOSED: u64 = 1 << 16;
 
@@ -86,7 +88,13 @@ fn look_at_clocks(journal: &Journal, since: Tick, right_at: &mut BTreeMap<usize,
         if lead <= skew && (lag <= skew || is_held || lag <= skew + frozen()) {
             let mut late = lag;
             if !machine.is_confirmed() {
-                late += machine.hardware().clock.read(world.now()).since(time);
+                let held_back = machine.hardware().clock.read(world.now()).since(time);
+                // The extension has whole seconds (docs/protocol.md 2.7).
+                late += if held_back > CLOCK_ROUNDING {
+                    Duration::from_secs(held_back.as_secs() + 1)
+                } else {
+                    held_back
+                };
             } else if !has_hung_disk(world, node) {
                 *last = time;
             }
