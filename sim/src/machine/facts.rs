@@ -1,5 +1,6 @@
 //! [`Facts`]: what has really happened in the nodes, so that checkers need not guess it.
 
+use std::ops::Range;
 use std::rc::Rc;
 use std::sync::Arc;
 
@@ -65,8 +66,8 @@ pub(super) struct Observed {
     confirmed_since: Tick,
     /// When its clock was first confirmed in this life.
     pub(super) booted_at: Option<Tick>,
-    /// When a life with a confirmed clock last ended.
-    pub(super) stopped_at: Tick,
+    /// The last life that ended with a confirmed clock, from its first confirmation.
+    pub(super) last_life: Range<Tick>,
 }
 
 impl Machine {
@@ -155,9 +156,9 @@ impl Machine {
         self.observed.borrow().booted_at.unwrap_or(self.clock.now())
     }
 
-    /// Returns when the node last stopped with a confirmed clock.
-    pub(crate) fn stopped_at(&self) -> Tick {
-        self.observed.borrow().stopped_at
+    /// Returns the last life that ended with a confirmed clock, from its first confirmation.
+    pub(crate) fn last_life(&self) -> Range<Tick> {
+        self.observed.borrow().last_life.clone()
     }
 
     /// Returns the last time at which the node was down, or its clock not confirmed.

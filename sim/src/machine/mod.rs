@@ -427,7 +427,8 @@ impl Machine {
         self.refused.take();
         let mut observed = self.observed.borrow_mut();
         if std::mem::take(&mut observed.is_confirmed) {
-            observed.stopped_at = self.clock.now();
+            let now = self.clock.now();
+            observed.last_life = observed.booted_at.unwrap_or(now)..now;
         }
         (observed.has_time, observed.booted_at) = (false, None);
         engine

@@ -139,12 +139,16 @@ fn is_misled(world: &World, node: usize, since: Tick, is_old: bool) -> bool {
             || has_other && machine.unconfirmed_at() >= played.began
             || ended.since(played.began) >= ACCEPTS_AFTER;
         // If the downtime exceeds a saved step, a correction looks like a shorter downtime.
-        let downtime = machine.starting_at().since(machine.stopped_at());
+        let life = machine.last_life();
+        let downtime = machine.starting_at().since(life.end);
         let longest = downtime + Times::default().max_clock_skew;
-        let is_saved = (played.began..ended).contains(&machine.stopped_at())
+        let is_saved = (played.began..ended).contains(&life.end)
             && downtime < ACCEPTS_AFTER
             && (1..=longest.as_millis() as i64).contains(&millis);
-        let until = if is_saved {
+        // A life between two looks may have booted with the wrong time. The next one continues it.
+        let is_unseen =
+            (played.began..ended).contains(&life.start) && life.end.since(life.start) <= LOOKS.0;
+        let until = if is_saved || is_unseen {
             ended.max(machine.starting_at())
         } else {
             ended

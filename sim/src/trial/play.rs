@@ -311,6 +311,8 @@ impl Cast {
         if let Some(backups) = &self.backups {
             self.expect("the last backup", Box::pin(backups.audit()))
                 .await?;
+            let what = "the restore of an earlier backup";
+            while self.expect(what, Box::pin(backups.audit_kept())).await? {}
         }
         Some(())
     }

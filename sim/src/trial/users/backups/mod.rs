@@ -92,7 +92,7 @@ impl Backups {
         }
     }
 
-    /// Backs up the healthy cluster. Restores that run, and those kept from the time of the faults.
+    /// Backs up the healthy cluster, and restores that run.
     pub(in crate::trial) async fn audit(&self) {
         let last = if self.has_schedule {
             Box::pin(self.await_schedule()).await
@@ -102,13 +102,17 @@ impl Backups {
         if let Some(run) = last {
             self.check(run, true).await;
         }
-        for run in [&self.kept, &self.partial]
-            .into_iter()
-            .filter_map(RefCell::take)
-        {
-            self.check(run, false).await;
-        }
-        self.clean_up().await;
+    }
+
+    /// Restores one of the runs that are kept from the time of the faults. Returns `false` once
+    /// none is left.
+    pub(in crate::trial) async fn audit_kept(&self) -> bool {
+        let Some(run) = self.kept.take().or_else(|| self.partial.take()) else {
+            self.clean_up().await;
+            return false;
+        };
+        self.check(run, false).await;
+        true
     }
 
     /// A rollback or a recovery may bring back the keyspace of a restore that had ended.
