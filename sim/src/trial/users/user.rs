@@ -6,7 +6,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dunlin_client::{Client, WriteId};
-use dunlin_protocol::{Action, Consistency, Level, Millis, OpId, Outcome, Status, Tick, Topology};
+use dunlin_protocol::{
+    Action, Consistency, Level, Millis, OpId, Outcome, Status, Tick, Times, Topology,
+};
 
 use super::batch::{call_concurrently, call_many};
 use super::call::{Ended, call, failed};
@@ -14,6 +16,7 @@ use super::resends;
 use super::tap::Tap;
 use super::workload::{Phase, UserStep, Workload};
 use crate::faults::Fault;
+use crate::machine::Machine;
 use crate::machine::clock::EPOCH;
 use crate::random::Random;
 use crate::trial::journal::op_record::{
@@ -203,6 +206,18 @@ impl User {
         }
     }
 
+    /// Whether an id is no later than some right clock, and yet too far ahead of a member's time.
+    /// That moves back when a member with a faster clock leaves (docs/protocol.md 2.7).
+    fn has_time_fallen_behind(&self, id: WriteId) -> bool {
+        let (world, at) = (self.journal.net.world(), id.op_id().wall());
+        let error = |it: &Rc<Machine>| it.hardware().clock.usual_error(world.now());
+        let fastest = world.machines.iter().map(error).max().unwrap_or(0);
+        let now = EPOCH + self.journal.net.elapsed();
+        let mut times = (world.members().into_iter()).filter_map(|it| world.machine(it).time());
+        at.0 <= now.0.saturating_add_signed(fastest)
+            && times.any(|it| it + Times::default().redraw_window < at)
+    }
+
     /// Whether the replicas of its key allow the level of an operation (docs/protocol.md 2.10).
     fn is_allowed(&self, intent: &Intent) -> bool {
         let topology = self.journal.topology();
@@ -363,7 +378,8 @@ impl User {
             let is_refused = is_invalid && !(was_allowed && self.is_allowed(&intent));
             // A key may have forgotten an id that is behind, and nodes refuse one far ahead.
             let is_mistimed = self.is_mistimed(own_id, &outcome)
-                || error > 0 && resend.is_some() && status == Status::ClockSkew
+                || status == Status::ClockSkew
+                    && resend.is_some_and(|(id, _)| error > 0 || self.has_time_fallen_behind(id))
                 || error < 0
                     && status == Status::OutcomeUnknown
                     && (resend.is_some() || has_own_id && journal.plan.is_crowded());
