@@ -377,12 +377,13 @@ impl User {
                     && outcome.message.contains("ended with INVALID_LEVEL");
             let is_refused = is_invalid && !(was_allowed && self.is_allowed(&intent));
             // A key may have forgotten an id that is behind, and nodes refuse one far ahead.
+            let forgets_soon = journal.plan.is_crowded() || journal.plan.is_tight;
             let is_mistimed = self.is_mistimed(own_id, &outcome)
                 || status == Status::ClockSkew
                     && resend.is_some_and(|(id, _)| error > 0 || self.has_time_fallen_behind(id))
                 || error < 0
                     && status == Status::OutcomeUnknown
-                    && (resend.is_some() || has_own_id && journal.plan.is_crowded());
+                    && (resend.is_some() || has_own_id && forgets_soon);
             // An extended TTL has a stamp of its own (docs/protocol.md 2.7).
             let is_extended = status == Status::Ok
                 && !intent.action.is_conditional()
