@@ -101,7 +101,8 @@ pub(crate) fn client_crypto(
     Ok(QuicClientConfig::try_from(config).map_err(unsuited)?)
 }
 
-/// Returns the source of all cryptography.
+/// Returns the source of all cryptography. Nodes, which may be built without this crate, make the
+/// same choices in `shell/transport/tls.rs`.
 pub(crate) fn provider() -> CryptoProvider {
     #[expect(deprecated, reason = "ring has no post-quantum algorithms")]
     let mut provider = rustls::crypto::ring::default_provider();

@@ -1,4 +1,5 @@
-//! What the simulation observes and plants in the code that it runs.
+//! Hooks for the simulation: planted bugs (`canary`), coverage marks (`mark`) and a cheaper key
+//! exchange (`handshakes`).
 
 pub(crate) mod canary;
 pub(crate) mod handshakes;

@@ -1,4 +1,7 @@
 //! `Key`, and the partition that a key belongs to.
+//!
+//! `cell` and `chunk` have the keys of fields and of chunks. `prefix` keeps keys in one partition,
+//! and `partition_set` has sets of partitions.
 
 pub(crate) mod cell;
 pub(crate) mod chunk;

@@ -1,4 +1,5 @@
-//! Limits that keep queues short, and the detection of slow nodes.
+//! Limits that keep queues short (`backlog`, `concurrency`), and the detection of slow nodes
+//! (`outliers`).
 
 pub(crate) mod backlog;
 pub(crate) mod concurrency;

@@ -2,7 +2,7 @@
 //!
 //! A connection begins with a [`Hello`] and a [`Welcome`], which agree on a protocol version.
 //! Requests and replies follow, one in each [frame](crate::frame). A reply has the request id of
-//! its request. These types have no behaviour: [`codec`](crate::codec) encodes them.
+//! its request, and a bundle carries several calls. [`codec`](crate::codec) encodes these types.
 //!
 //! A body has no field names, so an older reader fails on any addition. A later version therefore
 //! adds an opcode, with its [version](Opcode::since), and sends new kinds of replies only to such

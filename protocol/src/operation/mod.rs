@@ -1,4 +1,6 @@
 //! `Operation`: what a client asks for on one key, and `Outcome`: how it ended.
+//!
+//! A write has `condition`s and a `mutation`. A `receipt` says what the cluster did.
 
 pub(crate) mod condition;
 pub(crate) mod mutation;

@@ -1,4 +1,6 @@
 //! `Record`: what a key holds at one stamp (docs/protocol.md 1.1).
+//!
+//! A large value is a `manifest` of chunks, which `shared` passes through the codec without a copy.
 
 pub(crate) mod manifest;
 pub(crate) mod shared;

@@ -1,4 +1,6 @@
 //! `Status`: the status codes, which all interfaces share.
+//!
+//! `failure` says why an operation has no result, and `phrase` has the text that code recognizes.
 
 pub(crate) mod failure;
 pub mod phrase;

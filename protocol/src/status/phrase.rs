@@ -2,7 +2,8 @@
 //!
 //! Code decides by a status or a type wherever it can. A log line, a node's health reason and the
 //! client's frozen `Error` have no field for these cases, so the writer and the reader share a
-//! constant, and rewording it breaks neither. Both must be of the same build.
+//! constant, and rewording it breaks neither. Both must be of the same build, unless a constant
+//! says that it never changes.
 
 /// Ends the error of pinned work whose keyspace has lost its name.
 pub const KEYSPACE_CHANGED: &str = "was renamed or dropped after this work began: start again";

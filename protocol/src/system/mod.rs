@@ -17,7 +17,7 @@ pub const TOKENS: &[u8] = b"tokens";
 pub const ISSUER: &[u8] = b"issuer";
 /// The open invitations to join.
 pub const INVITATIONS: &[u8] = b"invitations";
-/// All of these records. The cluster relies on them.
+/// The records that the cluster needs to admit clients and nodes. [`is_writable`] allows more.
 pub const WRITABLE: [&[u8]; 3] = [TOKENS, ISSUER, INVITATIONS];
 /// How far unfinished restores are.
 pub const RESTORES: &[u8] = b"restores";

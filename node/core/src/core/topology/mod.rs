@@ -400,8 +400,8 @@ impl Reconfigurer {
         }
         let own = cx.placement.topology();
         match (read.status, &read.content) {
-            // Nothing has changed since the founding, or since a topology was imposed. Or the
-            // keepers were rolled back to that time. In any other case the condition fails.
+            // The keepers store no topology: it has not changed since it was bootstrapped or
+            // imposed, or they were rolled back. The condition fails if one has been stored since.
             (Status::NotFound, _) => self.plan_own(Condition::Absent, cx),
             (Status::Ok, Some(Content::Value(value, _))) => {
                 let value = value.clone();

@@ -268,6 +268,7 @@ fn client_verifier(
     built.map_err(|e| rustls::Error::General(e.to_string()))
 }
 
+/// Makes the same choices as `net/tls.rs` of the client, which is an optional dependency.
 fn provider() -> Arc<CryptoProvider> {
     #[expect(deprecated, reason = "ring has no post-quantum algorithms")]
     let mut provider = rustls::crypto::ring::default_provider();
