@@ -5,6 +5,7 @@ pub use dunlin_protocol::Canary;
 use super::invariant::Invariant;
 use super::judge::{Verdict, Violation};
 use super::part::Part;
+use super::plan::late_copies;
 
 /// Returns the name of a canary on the command line, such as `forgets-votes`.
 pub fn name(canary: Canary) -> String {
@@ -97,7 +98,7 @@ pub(super) fn only(canary: Canary) -> Option<&'static [Part]> {
             Part::Crashes,
             Part::Clocks,
         ],
-        Canary::LateCopyIsApplied => &[Part::Plain, Part::Serial, Part::Resends, Part::Partitions],
+        Canary::LateCopyIsApplied => &late_copies::PARTS,
         Canary::OldHomeReturns | Canary::RestoreForgetsOldCopy => &[Part::Serial, Part::Failover],
         Canary::ReadIgnoresClaim | Canary::CommitIgnoresAbort | Canary::RecoveryDropsWrites => &[
             Part::Plain,

@@ -127,6 +127,7 @@ impl Trial {
         if canary == Canary::TopologyHasNoRoom {
             (self.preset.is_wide, self.preset.has_regions) = (true, Some(false));
         }
+        self.preset.has_late_copies = canary == Canary::LateCopyIsApplied;
         let Some(only) = canary::only(canary) else {
             return self.with(canary::needs(canary));
         };

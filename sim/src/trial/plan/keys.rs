@@ -9,7 +9,7 @@ use std::ops::Range;
 use bytes::Bytes;
 use dunlin_protocol::{Cell, Key};
 
-use super::Plan;
+use super::{Plan, late_copies};
 use crate::random::Random;
 use crate::trial::part::Part;
 
@@ -84,6 +84,7 @@ impl Plan {
     pub(super) fn add_group(&mut self, random: &mut Random) {
         let usages = [(); GROUP].map(|()| match self.parts.has(Part::Plain) {
             false => Usage::Serial,
+            true if self.has_late_copies && self.groups.len() < late_copies::GROUPS => Usage::Loose,
             true if self.parts.has(Part::Serial) && random.chance(0.6) => {
                 // A late copy of a write below a quorum may find that its key has become serial.
                 let is_loose = self.parts.has(Part::Resends) && random.chance(0.5);

@@ -1,6 +1,7 @@
 //! `Plan`: everything that a seed decides before its run begins.
 
 pub(super) mod keys;
+pub(super) mod late_copies;
 mod layout;
 pub(super) mod preset;
 pub(super) mod round;
@@ -69,6 +70,8 @@ pub(super) struct Plan {
     pub(super) is_long: bool,
     /// Whether it has production's 4,096 partitions, and many altered keyspaces.
     pub(super) is_wide: bool,
+    /// Whether some keys become serial while only an isolated node has their last write.
+    has_late_copies: bool,
 }
 
 impl Plan {
@@ -125,6 +128,8 @@ impl Plan {
             is_long,
             is_wide: preset.is_wide
                 || seed.fork("wide", 0).chance(0.005) && !collects && !is_absent,
+            has_late_copies: late_copies::PARTS.iter().all(|it| parts.has(*it))
+                && (preset.has_late_copies || seed.fork("late copies", 0).chance(0.15)),
         };
         // At the lowest rate, 50 keys a batch are twice what a replica can list.
         let (rate, inserts) = seed.fork("pace", 0).weighted(&[
@@ -253,6 +258,7 @@ impl fmt::Display for Plan {
             (self.copy_rate > 0, "a low copy rate"),
             (self.inserts == 1, "few inserts"),
             (self.inserts > 1, "many inserts"),
+            (self.has_late_copies, "late copies"),
             (self.collects, "collects"),
             (self.is_wide, "4,096 partitions"),
         ];

@@ -47,6 +47,7 @@ pub(in crate::trial) struct Preset {
     pub(in crate::trial) without: Parts,
     pub(in crate::trial) has_regions: Option<bool>,
     pub(in crate::trial) is_wide: bool,
+    pub(in crate::trial) has_late_copies: bool,
     pub(in crate::trial) days: Option<Days>,
 }
 

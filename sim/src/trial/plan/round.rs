@@ -6,6 +6,8 @@
 use std::ops::Range;
 use std::time::Duration;
 
+use dunlin_protocol::Level;
+
 use super::Plan;
 use super::troubles::Trouble;
 use crate::random::Random;
@@ -55,6 +57,8 @@ pub(in crate::trial) struct Burst {
     pub(in crate::trial) operations: u64,
     /// Whether most of them delete a key or let it expire.
     pub(in crate::trial) is_ending: bool,
+    /// The level of puts that replace all operations on keys with any level.
+    pub(in crate::trial) puts_at: Option<Level>,
 }
 
 impl Round {
@@ -97,6 +101,9 @@ impl Round {
         round.changes.sort();
         round.add_troubles(plan, random);
         round.add_bursts(plan, &mut random.fork("bursts", 0));
+        if plan.has_late_copies && plan.rounds.is_empty() {
+            round.add_late_copies(plan, &mut random.fork("late copies", 0));
+        }
         round
     }
 
@@ -146,7 +153,7 @@ impl Round {
                 at,
                 keys: key..key + 1,
                 operations,
-                is_ending: false,
+                ..Burst::default()
             });
         }
         for keys in plan.groups.iter().cloned() {
@@ -162,6 +169,7 @@ impl Round {
                 keys,
                 operations,
                 is_ending,
+                puts_at: None,
             });
         }
         self.bursts.retain(|it| !self.rest.contains(&it.at));

@@ -65,7 +65,7 @@ impl Round {
         self.troubles.sort_by_key(|it| it.fault.begins);
     }
 
-    fn add(&mut self, part: Part, scope: Scope, mut fault: Fault) {
+    pub(super) fn add(&mut self, part: Part, scope: Scope, mut fault: Fault) {
         fault.ends = fault.ends.min(self.at(self.length));
         if self.parts.has(part) && fault.begins < fault.ends {
             self.troubles.push(Trouble { part, fault, scope });
@@ -113,14 +113,7 @@ impl Round {
     fn add_cuts(&mut self, plan: &Plan, random: &mut Random) {
         let layout = &plan.layout;
         if random.chance(0.4) {
-            let others = (1..=layout.machines.len()).map(Site::Node).collect();
-            let kind = Kind::BadLinks {
-                node: node(plan, random),
-                others,
-                loss: 1.0,
-                by: Duration::ZERO,
-            };
-            let fault = Fault::new(kind).at(self.moment(random));
+            let fault = isolation(plan, random).at(self.moment(random));
             self.add(
                 Part::Partitions,
                 Scope::Named,
@@ -301,6 +294,16 @@ impl Round {
             );
         }
     }
+}
+
+/// Generates a fault that cuts a node off from the others, but not from the clients.
+pub(super) fn isolation(plan: &Plan, random: &mut Random) -> Fault {
+    Fault::new(Kind::BadLinks {
+        node: node(plan, random),
+        others: (1..=plan.layout.machines.len()).map(Site::Node).collect(),
+        loss: 1.0,
+        by: Duration::ZERO,
+    })
 }
 
 fn node(plan: &Plan, random: &mut Random) -> usize {

@@ -273,6 +273,9 @@ impl Workload {
             &mut self.random,
             u64::from(matches!(usage, Usage::Plain | Usage::Loose)),
         );
+        if let (Usage::Loose, Some(level)) = (usage, burst.puts_at) {
+            return Put(level);
+        }
         let has_turned = match usage {
             Usage::Counter => {
                 return random.weighted(&[(1, Read(Serial)), (1, Read(Quorum)), (10, Increment)]);
