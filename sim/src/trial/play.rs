@@ -160,10 +160,13 @@ impl Cast {
         what: &str,
         mut step: Pin<Box<dyn Future<Output = T> + '_>>,
     ) -> Option<T> {
-        let allowed = time_to_copy(&self.journal);
+        // With low limits, replicas keep shedding writes. Catch-up and collection then never rest,
+        // and transfers get only their guaranteed third of the rate.
+        let shares = if self.journal.plan.is_tight { 3 } else { 1 };
+        let allowed = time_to_copy(&self.journal) * shares;
         let mut ended = timeout(STEP_WITHIN + allowed, &mut step).await.ok();
         // A move that a later command began also has to copy the keys inserted until then.
-        let more = self.journal.copy_time.get().saturating_sub(allowed);
+        let more = (self.journal.copy_time.get() * shares).saturating_sub(allowed);
         if ended.is_none() && !more.is_zero() {
             ended = timeout(more, step).await.ok();
         }
