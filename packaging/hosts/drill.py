@@ -33,7 +33,7 @@ def eu_is_down(fleet: Fleet) -> bool:
 
 
 def drill(fleet: Fleet) -> None:
-    failover, restore = blocks("regions.md", "Failover")
+    failover, restore, apply = blocks("regions.md", "Failover")
     fleet.run("db1", "sudo dunlin keyspace create halves --replicas eu=3,us=3")
     fleet.run("db1", "sudo dunlin node wait; sudo dunlin put --keyspace ledger gone 1 --level all")
     rights = " ".join(f"--write {name}" for name in PLAN)
@@ -93,13 +93,14 @@ def drill(fleet: Fleet) -> None:
         serves_by = commanded_at if name in plan["unchanged"] else reconnected_at
         assert any(cut_at + 1 < at < serves_by for at in times), f"{name} did not serve"
         assert min(max(eu[name].values()), max(times)) > restored_at, f"{name} did not resume"
-    apply_the_export(fleet, f"lost-writes/{export.name}/ledger")
+    apply_the_export(fleet, apply.replace("failover-7-1", export.name))
+    stored = keys_in(fleet.run("db1", "sudo dunlin export --keyspace ledger --level each-quorum"))
+    assert eu["ledger"].keys() <= stored, eu["ledger"].keys() - stored
 
 
-def apply_the_export(fleet: Fleet, folder: str) -> None:
+def apply_the_export(fleet: Fleet, command: str) -> None:
     refused(fleet, "db2", "sudo dunlin get --keyspace ledger large", "NOT_FOUND")
     fleet.run("db2", "sudo dunlin get --keyspace ledger gone")
-    follow(fleet, "db2", f"sudo dunlin import --keyspace ledger {folder}/puts.jsonl")
-    follow(fleet, "db2", f"sudo cat {folder}/deletes.jsonl | sudo dunlin batch --keyspace ledger")
+    follow(fleet, "db2", command, typed="y\n")
     fleet.run("db2", "sudo dunlin get --keyspace ledger large | cmp large")
     refused(fleet, "db2", "sudo dunlin get --keyspace ledger gone", "NOT_FOUND")
