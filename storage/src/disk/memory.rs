@@ -108,7 +108,7 @@ impl MemoryDisk {
             }
         }
         state.names.clone_from(&state.synced_names);
-        state.remove_unnamed();
+        state.remove_unnamed(|_| true);
         for inode in state.files.values_mut() {
             if std::mem::take(&mut inode.is_trimmed) && random.below(2) == 0 {
                 inode.bytes.fill(0);
@@ -295,23 +295,18 @@ impl State {
         }
     }
 
-    fn remove_unnamed(&mut self) {
-        let named: Vec<u64> = self
-            .names
-            .values()
-            .chain(self.synced_names.values())
-            .copied()
-            .collect();
-        let unsynced: Vec<u64> = self
-            .unsynced_names
-            .iter()
-            .filter_map(|(_, change)| match change {
-                NameChange::Link(_, file) | NameChange::Rename(_, _, file) => Some(*file),
-                NameChange::Unlink(_) => None,
-            })
-            .collect();
+    /// Frees those of some files that have no name, and cannot get one back in a crash.
+    fn remove_unnamed(&mut self, is_candidate: impl Fn(&Inode) -> bool) {
+        let is_named = |file: &u64| {
+            let mut named = self.names.values().chain(self.synced_names.values());
+            named.any(|it| it == file)
+                || self.unsynced_names.iter().any(|(_, change)| match change {
+                    NameChange::Link(_, it) | NameChange::Rename(_, _, it) => it == file,
+                    NameChange::Unlink(_) => false,
+                })
+        };
         self.files
-            .retain(|file, _| named.contains(file) || unsynced.contains(file));
+            .retain(|file, inode| !is_candidate(inode) || is_named(file));
     }
 
     fn used(&self) -> u64 {
@@ -489,6 +484,8 @@ impl Disk for MemoryDisk {
                 state.unsynced_names.push((of, change))
             }
         }
+        // A crash draws random numbers for unsynced changes, so freeing those would change seeds.
+        state.remove_unnamed(|it| it.is_trimmed && it.unsynced.len() + it.stranded.len() == 0);
         Ok(())
     }
 }

@@ -277,6 +277,24 @@ fn what_is_synced_later_outlives_what_a_failed_sync_left() {
 }
 
 #[test]
+fn a_removed_file_is_freed_once_nothing_can_read_it() -> io::Result<()> {
+    let disk = MemoryDisk::new();
+    for name in ["a", "b", "dir/c"] {
+        disk.insert(name, b"old");
+    }
+    let open = disk.open("b")?;
+    for name in disk.names() {
+        disk.remove(&name)?;
+    }
+    let left_after_sync = |dir| disk.sync_dir(dir).map(|()| disk.lock().files.len());
+    assert_eq!(left_after_sync("")?, 2);
+    assert_eq!(left_after_sync("dir")?, 1);
+    drop(open);
+    assert_eq!(left_after_sync("")?, 0);
+    Ok(())
+}
+
+#[test]
 fn a_cleared_disk_forgets_unsynced_removals() {
     let clear = |disk: &MemoryDisk| {
         disk.remove("a").expect("it exists");
