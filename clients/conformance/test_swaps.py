@@ -295,7 +295,9 @@ def test_a_slow_recall_outlasts_the_timeout(db: Driver, keyspace: Keyspace, prox
     assert time.monotonic() - started < 30
     # Items of the repeated batch that time out on a busy machine are retried alone.
     repeats = (at for at, it in enumerate(proxy.writes) if at > 0 and ":batch" in it.target)
-    assert next(repeats, len(proxy.writes)) < requests
+    repeat = next(repeats, None)
+    assert (repeat or len(proxy.writes)) < requests
+    assert repeat is None or proxy.writes[repeat].raw.count(b'"incr"') == count
     assert [*keyspace.contents().values()] == [b"1"] * count
 
 

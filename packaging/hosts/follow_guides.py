@@ -91,7 +91,7 @@ def add_a_region(fleet: Fleet) -> None:
         follow(fleet, "db2", block)
     assert not joins(fleet.run("db2", invite, typed="y\n"))
     refused(fleet, "db2", "sudo dunlin node invite db8 --yes", "--region")
-    # Nodes lag briefly behind each topology of the rebalancing.
+    # While rebalancing, `status` can catch nodes one epoch behind.
     fleet.run("db1", "sudo dunlin node wait")
     await_ready(fleet, "db1")
     members = {it["address"]: it["region"] for it in ask(fleet, "db1", "status")["members"]}

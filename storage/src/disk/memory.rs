@@ -295,7 +295,7 @@ impl State {
         }
     }
 
-    /// Frees those of some files that have no name, and cannot get one back in a crash.
+    /// Frees each candidate that has no name, and cannot get one back in a crash.
     fn remove_unnamed(&mut self, is_candidate: impl Fn(&Inode) -> bool) {
         let is_named = |file: &u64| {
             let mut named = self.names.values().chain(self.synced_names.values());

@@ -2,7 +2,7 @@
 //! write must not undo the serial ones (docs/protocol.md, P4).
 //!
 //! Ordinary bursts hardly ever show this: a key becomes serial only once, and the order of two
-//! writes is judged only if they are further apart than the clocks.
+//! writes is judged only if they are further apart than the clock skew.
 
 use std::time::Duration;
 
@@ -14,7 +14,7 @@ use super::troubles::{Scope, isolation};
 use crate::random::Random;
 use crate::trial::part::Part;
 
-/// The parts that this takes.
+/// The parts that the scenario needs.
 pub(in crate::trial) const PARTS: [Part; 4] =
     [Part::Plain, Part::Serial, Part::Resends, Part::Partitions];
 /// The number of groups of keys that are used for it.

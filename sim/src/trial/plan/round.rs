@@ -57,7 +57,7 @@ pub(in crate::trial) struct Burst {
     pub(in crate::trial) operations: u64,
     /// Whether most of them delete a key or let it expire.
     pub(in crate::trial) is_ending: bool,
-    /// The level of puts that replace all operations on keys with any level.
+    /// If set, every operation on a `Loose` key is a put at this level.
     pub(in crate::trial) puts_at: Option<Level>,
 }
 
