@@ -262,11 +262,17 @@ impl Home {
                     let nodes = ids
                         .map(|id| u32::try_from(id.expect("an id")).expect("an id"))
                         .collect();
-                    return Dev {
+                    let dev = Dev {
                         child,
                         nodes,
                         stopped: false,
                     };
+                    // A taken port of S3 or Redis only turns that front end off.
+                    if !is_new || !(told["s3"].is_null() || told["redis"].is_null()) {
+                        return dev;
+                    }
+                    dev.stop();
+                    std::fs::remove_dir_all(self.path(folder)).expect("it exists");
                 }
                 Some("ADDRESS_IN_USE") => assert!(!child.wait().expect("it ends").success()),
                 _ => panic!("{line}"),
