@@ -97,10 +97,13 @@ impl Engine {
         let mut damaged = Vec::new();
         if segment.live() > 0 {
             for (key, place) in self.references(segment.id)?.records.values() {
-                if let Some(key) = split_key(key)
-                    && self.refers(key, place)?
-                {
-                    damaged.extend(self.damage_at(key, place)?);
+                let Some(key) = split_key(key) else { continue };
+                match self.refers(key, place) {
+                    Ok(true) => damaged.extend(self.damage_at(key, place)?),
+                    Ok(false) => {}
+                    // A damaged table must not hide the losses of other partitions.
+                    Err(error @ ReadError::Damaged(_)) => self.note_read_error(&error),
+                    Err(error) => return Err(error),
                 }
             }
         }

@@ -232,6 +232,30 @@ fn the_scrubber_finds_rot_in_a_log_that_waits_for_its_flush() {
 }
 
 #[test]
+fn a_rotten_table_hides_no_rotten_record_of_another_partition() {
+    let disk = MemoryDisk::new();
+    let (engine, _) = open(&disk);
+    let [first, second] = [1, 2].map(|partition| key(partition, generation(0), b"k"));
+    for key in [first, second] {
+        store(&engine, key, &record(1, vec![1; 400])).expect("stores");
+    }
+    to_table(&engine);
+    let older = disk.names();
+    store(&engine, first, &record(2, vec![2; 400])).expect("stores");
+    to_table(&engine);
+    let place = look(&engine, second).register.record.expect("there").place;
+    drop(engine);
+    let (engine, _) = open(&disk);
+    let mut tables = disk.names();
+    tables.retain(|name| name.ends_with(".tbl") && !older.contains(name));
+    disk.flip_bit(&tables[0], 40 * 8);
+    let segment = place.segment().expect("large").file_name();
+    disk.flip_bit(&segment, (place.offset() + 200) * 8);
+    scrub(&engine);
+    assert_eq!(heal(&engine), BTreeSet::from([1, 2]));
+}
+
+#[test]
 fn a_round_of_the_scrubber_ends_although_writes_outpace_it() {
     let (engine, _) = open(&MemoryDisk::new());
     let has_ended = |partition| {
