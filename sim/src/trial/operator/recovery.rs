@@ -455,11 +455,17 @@ impl Operator {
                 .is_some_and(|it| it.contains(&format!("dunlin node replace {node}")))
         };
         let is_misled = self.journal.facts.borrow().misled_at.is_some();
+        // Witnesses alone would have nothing to recover.
+        let leaves_data = |node: &usize| {
+            let (topology, own) = (self.journal.topology(), NodeId(*node as u64));
+            (topology.members.iter())
+                .any(|it| it.id != own && it.weight > 0 && !self.is_lost(it.id))
+        };
         if let Some(node) = self
             .world()
             .members()
             .into_iter()
-            .find(is_advised)
+            .find(|it| is_advised(it) && leaves_data(it))
             .filter(|_| is_misled)
         {
             self.say(format!(
