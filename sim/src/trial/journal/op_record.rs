@@ -45,6 +45,10 @@ pub(in crate::trial) struct OpRecord {
     pub(in crate::trial) is_at_quorum: bool,
     /// Whether a node of the region had not heard that the key has other replicas there.
     pub(in crate::trial) is_region_outdated: bool,
+    /// Whether it is a read at `all`, during which full disks left no quorum for a write-back.
+    pub(in crate::trial) lacked_space: bool,
+    /// Whether it removes the version of a field that one of several regions has listed (M2).
+    pub(in crate::trial) was_listed_locally: bool,
 }
 
 /// An outcome query and its answer.
@@ -81,6 +85,8 @@ impl OpRecord {
             must_succeed: false,
             is_at_quorum: false,
             is_region_outdated: false,
+            lacked_space: false,
+            was_listed_locally: false,
         }
     }
 

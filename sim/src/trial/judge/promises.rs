@@ -29,6 +29,7 @@ impl Case<'_> {
             if op.has_read() {
                 self.check_read(op, findings);
             } else if op.intent.level == Consistency::Session
+                && !op.was_listed_locally
                 && let Some(version) = op.written()
             {
                 // R5.
@@ -180,6 +181,8 @@ impl Case<'_> {
                 None
             }
             _ if self.spread_at(write).is_some_and(|at| at < read.invoked) => Some(lasts(write)),
+            // N4.
+            (_, level) if read.lacked_space && !write.is_covered() && level != LocalQuorum => None,
             (Consistency::Level(Level::All), _) => is_before.then(|| lasts(write)),
             _ if !write.is_covered() || read.is_region_outdated => None,
             (LocalQuorum, EachQuorum) => is_before.then_some(Invariant::EveryRegionSees),

@@ -38,6 +38,7 @@ impl User {
         let report = deletion.run(&mut listed).await;
         let (time, recorded) = ((invoked, journal.stamp()), self.tap.take_recorded());
         let is_done = report.is_complete && report.error().is_none();
+        let is_local = subject.cell().is_some() && journal.plan.layout.has_regions();
         for key in keys {
             let (name, mut ops) = (&journal.plan.keys[key].name, Vec::<OpRecord>::new());
             for it in recorded.iter().filter(|it| it.key == *name) {
@@ -61,6 +62,7 @@ impl User {
                     None if it.is_write => ops.push(OpRecord {
                         session: Some(self.session),
                         op_id: if has_id { it.op_id } else { OpId::ZERO },
+                        was_listed_locally: is_local,
                         ..self.op(
                             Intent {
                                 key,
@@ -86,6 +88,7 @@ impl User {
                     Consistency::Level(Level::Serial) => Level::Quorum.into(),
                     // A write has no bound. A map's delete lists what its own region has.
                     Consistency::Bounded(_) if subject.cell().is_some() => Consistency::LocalQuorum,
+                    Consistency::Session if is_local => Consistency::LocalQuorum,
                     level => level,
                 };
                 let read = Intent {

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use dunlin_client::{Client, WriteId};
 use dunlin_protocol::{
-    Action, Consistency, Level, Millis, OpId, Outcome, Status, Tick, Times, Topology,
+    Action, Consistency, Level, Millis, NodeId, OpId, Outcome, Status, Tick, Times, Topology,
 };
 
 use super::batch::{call_concurrently, call_many};
@@ -267,6 +267,17 @@ impl User {
         known.any(|it| it.epoch < newest.epoch && local(&it) != local(&newest))
     }
 
+    /// Whether a quorum of a key needs a replica whose disk has been full since this time.
+    fn lacks_space(&self, key: usize, since: Tick) -> bool {
+        let (faults, topology) = (self.journal.net.world().played(), self.journal.topology());
+        let has_space = |node: NodeId| {
+            let full = Fault::full_disk(node.0 as usize).kind;
+            !(faults.iter())
+                .any(|it| it.fault.kind == full && it.ended.is_none_or(|at| since <= at))
+        };
+        (self.journal.replicas(key, &topology)).is_some_and(|it| !it.has_quorum(has_space))
+    }
+
     /// Returns the record of a request that has just ended.
     pub(super) fn op(
         &self,
@@ -281,6 +292,9 @@ impl User {
             is_at_quorum: intent.action.is_conditional()
                 || self.journal.plan.is_quorum(intent.key, intent.level),
             is_region_outdated: was_outdated || self.is_outdated(intent.key, intent.level),
+            lacked_space: intent.level == Level::All.into()
+                && !intent.action.is_write()
+                && self.lacks_space(intent.key, time.0),
             ..OpRecord::new(intent, time, outcome)
         }
     }
