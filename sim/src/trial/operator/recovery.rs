@@ -409,7 +409,7 @@ impl Operator {
                     .world()
                     .machine(node)
                     .complaint()
-                    .is_some_and(|it| it.starts_with(Node::CLOCK_DIFFERS))
+                    .is_some_and(|it| it.contains(Node::CLOCK_DIFFERS))
                 {
                     self.say(format!("accepts the clock of node {node}"));
                     let client = self.client.clone();

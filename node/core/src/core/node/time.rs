@@ -203,6 +203,11 @@ impl Node {
                     self.id
                 );
             }
+        } else if let Some(step @ Deviation::Ahead { .. }) = keeper.deviation()
+            && farthest.is_some_and(|(_, lead)| lead > -keeper.offset() / 2)
+        {
+            // The members that have accepted the step may be needed for a majority.
+            reason += &format!(". Besides, {}", explain(step));
         } else if let Some(gap) = keeper.implausible_gap() {
             reason += &format!(
                 ". Its clock is {} past the last time that it knows, so its region alone cannot confirm it. Only if the \

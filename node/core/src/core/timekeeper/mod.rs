@@ -196,12 +196,14 @@ impl Timekeeper {
         // A majority may have continued from old marks, while another node kept running.
         let is_outrun =
             clock.offset() > 0 && difference(self.peer_mark.0, before) > 2 * self.tolerance;
+        // Also without a majority, which may need the members that have accepted the step.
+        let has_step_lasted = clock.offset() < -self.tolerance && clock.hold_left().is_zero();
         if Canary::ClockStepIsAdopted.is_planted() {
             clock.stand_at(Millis::NONE);
         } else if is_outrun {
             clock.stand_at(self.peer_mark.0.max(self.mark));
             self.trusted = None;
-        } else if clock.is_step_confirmed_by(self.peer_mark.0) {
+        } else if has_step_lasted || clock.is_step_confirmed_by(self.peer_mark.0) {
             clock.accept();
         } else if is_trusted {
             if self.trusts_steps || clock.hold_left().is_zero() {

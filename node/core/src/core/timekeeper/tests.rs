@@ -80,3 +80,24 @@ fn a_region_that_is_cut_off_for_hours_confirms_its_time_after_a_brief_restart() 
         assert_eq!(next.confirmed_in_region(next.now), serves);
     }
 }
+
+#[test]
+fn a_step_is_accepted_in_time_although_ignoring_it_prevents_a_majority() {
+    let mut keeper = keeper(7, at(0, 100_000));
+    for peer in 2..=7 {
+        keeper.sample(NodeId(peer), Millis(100_000), Tick(0));
+    }
+    keeper.read(at(1, 108_001));
+    let mut keeper = Timekeeper::new(Millis(100_000), keeper.note(), &Times::default());
+    keeper.set_members((1..=7).map(NodeId).collect(), None);
+    // After a restart, two peers ignore the step too, two have accepted it, and two are lost.
+    for second in 0..=301 {
+        let now = at(second * 1_000, 109_000 + second * 1_000);
+        keeper.read(now);
+        for (peer, behind) in [(2, 8_000), (3, 8_000), (4, 0), (5, 0)] {
+            keeper.sample(NodeId(peer), Millis(now.wall.0 - behind), now.tick);
+        }
+        assert!(!keeper.confirmed());
+        assert_eq!(keeper.offset(), if second < 299 { -8_000 } else { 0 });
+    }
+}
