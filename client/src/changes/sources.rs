@@ -38,12 +38,13 @@ impl Sources {
     }
 
     /// Returns whether a source has lost a replica, according to the losses up to an epoch. Forgets
-    /// the sources that have left the cluster.
+    /// the sources that have left the cluster, unless others can check their witnesses.
     pub(super) fn review(
         &mut self,
         losses: Option<&BTreeMap<NodeId, Epoch>>,
         epoch: Epoch,
         topology: &Topology,
+        can_check: bool,
     ) -> bool {
         let mut is_any_lost = false;
         self.0.retain(|node, source| {
@@ -51,7 +52,7 @@ impl Sources {
                 && (source.epoch..=epoch).contains(&topology.epoch);
             // A cluster that records no losses cannot tell how a node has left.
             is_any_lost |= losses.map_or(has_left, |it| it.get(node) > Some(&source.epoch));
-            !has_left
+            !has_left || can_check && source.witness.is_some()
         });
         is_any_lost && !Canary::ReaderTrustsHistory.is_planted()
     }

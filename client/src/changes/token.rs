@@ -8,7 +8,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use bytes::Bytes;
 use dunlin_protocol::message::{AskFeed, Cut};
-use dunlin_protocol::{ClusterId, Epoch, Key, KeyspaceId, NodeId, PartitionSet};
+use dunlin_protocol::{ClusterId, Epoch, Key, KeyspaceId, Millis, NodeId, PartitionSet};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use twox_hash::XxHash3_64;
 
@@ -60,9 +60,11 @@ pub(super) struct Round {
     /// Holds for all that the round has shown. `None` right after a reset.
     pub(super) mark: Option<Arc<Mark>>,
     /// Has the two sets if they would be long, by the nodes' partitions now and in an epoch. The
-    /// fields then say that all partitions are begun, which is always safe. Encoded last, where
+    /// fields then say that all partitions are begun, which is always safe. Encoded where
     /// earlier releases ignore it.
     pub(super) outline: Option<(Epoch, Outline)>,
+    /// When a listing began that is not over. Encoded after the outline.
+    pub(super) listed_at: Option<Millis>,
 }
 
 impl Round {
@@ -74,7 +76,8 @@ impl Round {
             begun: PartitionSet::decode(&begun)?,
             after,
             mark,
-            outline: rmp_serde::from_slice(bytes).ok(),
+            outline: rmp_serde::from_read(&mut bytes).unwrap_or_default(),
+            listed_at: rmp_serde::from_slice(bytes).ok(),
         })
     }
 }
@@ -154,8 +157,11 @@ impl fmt::Display for ChangeToken {
         if let Some(it) = &self.round {
             let round = (it.done.encode(), it.begun.encode(), &it.after, &it.mark);
             rmp_serde::encode::write(&mut bytes, &round).map_err(|_| fmt::Error)?;
-            if let Some(outline) = &it.outline {
-                rmp_serde::encode::write(&mut bytes, outline).map_err(|_| fmt::Error)?;
+            if it.outline.is_some() || it.listed_at.is_some() {
+                rmp_serde::encode::write(&mut bytes, &it.outline).map_err(|_| fmt::Error)?;
+            }
+            if let Some(time) = &it.listed_at {
+                rmp_serde::encode::write(&mut bytes, time).map_err(|_| fmt::Error)?;
             }
         }
         bytes.extend(checksum(&bytes));
@@ -215,7 +221,7 @@ impl<'de> Deserialize<'de> for ChangeToken {
 
 #[cfg(test)]
 mod tests {
-    use dunlin_protocol::{Millis, PartitionId};
+    use dunlin_protocol::PartitionId;
 
     use super::*;
 

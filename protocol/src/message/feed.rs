@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 use crate::id::{Epoch, KeyspaceId, NodeId};
 use crate::message::client::{EntryView, ScanCursor};
 use crate::message::repair::Cut;
+use crate::time::Millis;
 
 /// What a reader has of some partitions.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -20,8 +21,9 @@ pub enum Since {
     Now,
     /// All that the node held at this cut, in the partitions that it had in this epoch.
     Cut(Epoch, Cut),
-    /// Any keys, from a listing beyond its token. It wants all, also deleted ones. From version 5.
-    Unknown,
+    /// Any keys, from a listing that began at this time and went beyond its token. It wants all,
+    /// also deleted ones. From version 5.
+    Unknown(Millis),
 }
 
 /// Asks a node what has changed in its own replicas.

@@ -1,13 +1,13 @@
 //! How a feed notices that the cluster has lost or undone writes which its reader holds.
 //!
 //! Each request carries the witness of its node. A **check** brings the witness to a source that is
-//! not asked for pages.
+//! not asked for pages, or to another node if the source has left the cluster.
 
 use std::task::{Context, Poll};
 use std::time::Duration;
 
 use dunlin_protocol::message::{FeedReply, Witness};
-use dunlin_protocol::{NodeId, Status};
+use dunlin_protocol::{NodeId, Status, Version};
 use tokio::time::Instant;
 
 use super::{Answer, Feed, FeedEvent, Mode, Pending};
@@ -19,7 +19,7 @@ const CHECK_PERIOD: Duration = Duration::from_secs(3);
 
 /// A check in flight.
 pub(super) struct Check {
-    /// The witness, if other replicas had caught up to it when the check began.
+    /// The witness, if the source had left or others had caught up to it when the check began.
     covered: Option<Witness>,
     answer: Pending,
 }
@@ -57,16 +57,25 @@ impl Feed {
     }
 
     fn begin_checks(&mut self) {
+        let names = self.core.names();
+        let (topology, can_check) = (&names.topology, names.version() >= Version::BOOKKEEPING);
+        // The oldest member is the likeliest to have met a node that has left.
+        let members = topology.members.iter().map(|it| it.id);
+        let oldest = members.filter(|it| self.core.may_answer(*it)).min();
         for (&node, source) in &self.sources.0 {
+            let has_left = topology.member(node).is_none() && source.epoch <= topology.epoch;
+            let asked = oldest.filter(|_| has_left && can_check).unwrap_or(node);
             let is_asked = self.flights.contains_key(&node) || self.checks.contains_key(&node);
-            if source.witness.is_some() && !is_asked && self.core.may_answer(node) {
+            if source.witness.is_some() && !is_asked && self.core.may_answer(asked) {
                 let request = FeedRequest {
                     asked: self.asked.clone(),
                     witness: source.witness,
                     has_others: true,
                 };
-                let answer = Box::pin(self.core.clone().poll_feed(node, request));
-                let covered = source.witness.filter(|it| self.is_covered(node, *it));
+                let answer = Box::pin(self.core.clone().poll_feed(asked, request));
+                let covered = source
+                    .witness
+                    .filter(|it| has_left || self.is_covered(node, *it));
                 self.checks.insert(node, Check { covered, answer });
             }
         }
@@ -105,7 +114,11 @@ impl Feed {
                 if name != self.name.as_ref() {
                     self.name = name.cloned();
                 }
-                if !self.sources.review(losses.as_ref(), page.epoch, topology) {
+                let can_check = names.version() >= Version::BOOKKEEPING;
+                if !self
+                    .sources
+                    .review(losses.as_ref(), page.epoch, topology, can_check)
+                {
                     return None;
                 }
             }

@@ -90,6 +90,8 @@ pub(super) struct Feed {
     has_had_page: bool,
     /// Whether the reader may have taken keys that its token does not know of.
     is_resumed: bool,
+    /// When the reader last had nothing, if that is known.
+    listed_at: Millis,
     /// Number of rounds that a watch has finished since it began or was reset.
     rounds: u64,
     timer: Pin<Box<Sleep>>,
@@ -119,6 +121,7 @@ impl Feed {
             turn: NodeId(0),
             has_had_page: false,
             is_resumed: false,
+            listed_at: Millis::NONE,
             rounds: 0,
             timer: Box::pin(sleep_until(Instant::now())),
             last_error: None,
@@ -132,6 +135,7 @@ impl Feed {
         self.groups = vec![Group::new(self.partitions.clone(), origin, Instant::now())];
         self.flights.clear();
         (self.rounds, self.is_resumed) = (0, false);
+        self.listed_at = self.core.cluster_time().unwrap_or_default();
         self.forget_sources();
         self.tidy();
     }
@@ -411,7 +415,7 @@ impl Feed {
             waits &= group.turn > Turn::Owed;
             group.asked_of = Some(node);
             let since = match group.since(node) {
-                Since::Start if lists_deleted => Since::Unknown,
+                Since::Start if lists_deleted => Since::Unknown(self.listed_at),
                 since => since,
             };
             asked.sets.push((group.partitions.encode(), since));
@@ -543,6 +547,9 @@ impl Feed {
                 group.healthy_at = now;
             }
             group.begin_page(&vouched);
+        }
+        if !self.listed_at.is_some() {
+            self.listed_at = answered.time;
         }
         (self.page, self.has_had_page) = (Some((node, page.next)), true);
         FeedEvent::Page(page.entries, answered.time)

@@ -63,12 +63,13 @@ impl Feed {
             (round.done, round.begun) = (Default::default(), self.partitions.clone());
         }
         let is_listing = self.groups.iter().any(|it| it.origin == Origin::Start);
+        round.listed_at = is_listing.then_some(self.listed_at);
         (is_listing || round.mark.is_some()).then_some(round)
     }
 
     /// Continues the round of a token whose marks were [taken](Self::resume).
     pub(in crate::changes) fn resume_round(&mut self, round: &Round) {
-        self.is_resumed = true;
+        (self.is_resumed, self.listed_at) = (true, round.listed_at.unwrap_or_default());
         let Some(mark) = &round.mark else { return };
         let first = round.after.iter().map(|key| self.holders.partition_of(key));
         let first = first.collect();

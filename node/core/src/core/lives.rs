@@ -123,6 +123,12 @@ impl Lives {
         self.seen.contains_key(&node)
     }
 
+    /// Returns the present or former member whose last known life this is.
+    pub(crate) fn member_with(&self, life: u64) -> Option<NodeId> {
+        let found = self.seen.iter().find(|(_, it)| it.id == life);
+        found.map(|(node, _)| *node)
+    }
+
     /// Notes the life of a node that was judged and connected.
     pub(crate) fn see(&mut self, node: NodeId, life: Life) {
         let seen = self.seen.entry(node).or_default();

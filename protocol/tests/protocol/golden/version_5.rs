@@ -125,7 +125,7 @@ fn messages_are_what_they_were() {
         ClientRequest::read,
     );
     let mut asked = AskFeed::default();
-    asked.sets.push(("p".into(), Since::Unknown));
+    asked.sets.push(("p".into(), Since::Unknown(Millis(7))));
     check(
         (GOLDEN, "ResumedListing"),
         &[ClientRequest::Feed(asked)],

@@ -157,6 +157,28 @@ fn a_reader_that_has_missed_a_collection_lists_anew() {
 }
 
 #[test]
+fn a_listing_that_has_missed_a_collection_begins_anew() {
+    // Only one of the nodes has answered when the token is taken.
+    for deleted in 0..4 {
+        cluster(2, 1).run(async |net| {
+            let (client, mut mirror) = (net.client().await?, Mirror::default());
+            put_some(&net, &client, 0..4, "value").await;
+            let mut watch = client.watch_prefix("").initial().await?;
+            assert_eq!(watch.next().await, Some(Ok(WatchEvent::Reset)));
+            // The reader takes all keys, but saves no later token.
+            let saved: ChangeToken = watch.token().to_string().parse()?;
+            mirror.follow(&mut watch, SECOND).await?;
+            drop(watch);
+            client.delete(format!("k{deleted}")).await?;
+            net.sleep(2 * SHORTEST_GRACE).await;
+            let mut watch = client.watch_prefix("").resume(saved).await?;
+            mirror.follow(&mut watch, SECOND).await?;
+            mirror.check("the watch", &stored(&client, "").await?)
+        });
+    }
+}
+
+#[test]
 fn a_watch_outlasts_its_only_replica() {
     cluster(2, 1).run(async |net| {
         let (client, mut mirror) = (net.client().await?, Mirror::default());

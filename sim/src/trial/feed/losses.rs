@@ -139,6 +139,33 @@ fn readers_notice_a_rollback_of_all_nodes() {
 }
 
 #[test]
+fn a_pass_notices_a_rollback_although_its_only_source_has_left() {
+    for is_rolled_back in [true, false] {
+        cluster(3, 3).run(async |net| {
+            let (client, mut mirror) = (net.client().await?, Mirror::default());
+            net.sleep(4 * SECOND).await;
+            let snapshot = Snapshot::take(&net, 1..=3);
+            put_some(&net, &client, 0..3, "undone").await;
+            let token = mirror.take(&client, client.changes()).await;
+            let source = client.contacted_node();
+            if is_rolled_back {
+                snapshot.restore(&net).await;
+            }
+            net.world().join(None).await;
+            net.world().leave(source.0 as usize).await;
+            while net.world().last_topology().member(source).is_some() {
+                net.sleep(SECOND).await;
+            }
+            let client = net.client().await?;
+            mirror.resets = 0;
+            mirror.take(&client, client.changes().since(token)).await;
+            assert!(is_rolled_back || mirror.resets == 0);
+            mirror.check("the pass", &stored(&client, "").await?)
+        });
+    }
+}
+
+#[test]
 fn readers_notice_a_rollback_that_sets_the_clock_back() {
     cluster(1, 1).run(async |net| {
         let client = net.client().await?;

@@ -31,8 +31,8 @@ pub(crate) struct FeedWork {
     pub(crate) resume: Option<ScanCursor>,
     pub(crate) keys_only: bool,
     pub(crate) marks_claims: bool,
-    /// Whether partitions without a cut also show their tombstones.
-    pub(crate) lists_deleted: bool,
+    /// When a resumed listing began. Partitions without a cut then also show their tombstones.
+    pub(crate) listed_at: Option<Millis>,
     pub(crate) limit_bytes: usize,
     /// The cluster's time.
     pub(crate) now: Millis,
@@ -90,9 +90,10 @@ impl Reading<'_> {
         let Some(upto) = dropped.upto(engine, work.keyspace, work.now) else {
             return Err(refuse(Status::StorageFailed, "a file cannot be read"));
         };
-        let is_old = |cut: Cut| cut.stored_at < upto && !Canary::FeedNeverResets.is_planted();
+        let is_old = |time: Millis| time < upto && !Canary::FeedNeverResets.is_planted();
+        let time_of = |since: &Option<Cut>| since.map(|it| it.stored_at).or(work.listed_at);
         let old = work.partitions.iter();
-        let old = old.filter(|(_, since)| since.is_some_and(is_old));
+        let old = old.filter(|(_, since)| time_of(since).is_some_and(is_old));
         read.reset = old.map(|(partition, _)| *partition).collect();
         Ok(read)
     }
@@ -132,8 +133,8 @@ impl Reading<'_> {
                 return false;
             }
             visited.key.clone_into(&mut last);
-            let skips_deleted =
-                since.is_none() && !work.lists_deleted || Canary::FeedSkipsTombstones.is_planted();
+            let skips_deleted = since.is_none() && work.listed_at.is_none()
+                || Canary::FeedSkipsTombstones.is_planted();
             match visited.entry.register.record {
                 _ if Key::is_bookkeeping(visited.key) => *skipped += 1,
                 Some(held) if !(held.head.tombstone && skips_deleted) || is_marked(&held.head) => {

@@ -40,7 +40,12 @@ impl Node {
             if witness.life == self.life.id {
                 witness.position <= self.replica.engine().end().get()
             } else {
-                self.gossip.lives.own().has_kept(witness)
+                // A member that has left in the witness's life was not rolled back since.
+                let lives = &self.gossip.lives;
+                let is_other = |node| node != self.id;
+                lives.own().has_kept(witness)
+                    || asked.sets.is_empty()
+                        && lives.member_with(witness.life).is_some_and(is_other)
             }
         };
         let is_undone = |since| matches!(since, Since::Cut(_, cut) if self.is_undone(cut));

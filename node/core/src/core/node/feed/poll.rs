@@ -133,7 +133,10 @@ impl Poll {
             resume: self.asked.resume.clone(),
             keys_only: self.asked.keys_only,
             marks_claims: self.asked.marks_claims,
-            lists_deleted: self.sets.iter().any(|(_, since)| *since == Since::Unknown),
+            listed_at: self.sets.iter().find_map(|(_, since)| match since {
+                Since::Unknown(time) => Some(*time),
+                _ => None,
+            }),
             limit_bytes: self.asked.limit_bytes as usize,
             now,
         }
