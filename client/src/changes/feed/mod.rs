@@ -18,7 +18,7 @@ use tokio::time::{Instant, Sleep, sleep_until};
 use self::continuity::Check;
 use super::groups::{Failure, Group, Holders, Origin, Turn, advance, change_asked};
 use super::sources::Sources;
-use super::token::{ChangeToken, Mark};
+use super::token::Mark;
 use crate::core::{Answered, Cause, Core, FeedRequest, Miss};
 use crate::error::Error;
 
@@ -138,38 +138,6 @@ impl Feed {
         self.listed_at = self.core.cluster_time().unwrap_or_default();
         self.forget_sources();
         self.tidy();
-    }
-
-    /// Resumes from a token. One of another keyspace says nothing.
-    pub(super) fn resume(&mut self, token: &ChangeToken) -> Result<(), Error> {
-        let own = self.empty_token();
-        if token.keys != own.keys {
-            let why = "the token belongs to a watch of another key or prefix";
-            return Err(Error::refused(Status::InvalidArgument, why));
-        }
-        let (mut rest, now) = (self.partitions.clone(), Instant::now());
-        let marks = token
-            .marks
-            .iter()
-            .filter(|_| token.keyspace == own.keyspace);
-        if token.keyspace == own.keyspace {
-            self.sources = token.sources();
-        }
-        let group = |(set, mark): &(_, Arc<Mark>)| {
-            Group::new(rest.take(set), Origin::Mark(mark.clone()), now)
-        };
-        self.groups = marks.map(group).collect();
-        self.groups.push(Group::new(rest, Origin::Start, now));
-        self.groups.retain(|it| !it.partitions.is_empty());
-        Ok(())
-    }
-
-    /// Returns a token that has no marks yet.
-    pub(super) fn empty_token(&self) -> ChangeToken {
-        ChangeToken {
-            sources: self.sources.clone(),
-            ..ChangeToken::empty(self.holders.topology.cluster, &self.asked)
-        }
     }
 
     pub(super) fn partitions(&self) -> &PartitionSet {

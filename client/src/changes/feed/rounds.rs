@@ -1,16 +1,19 @@
-//! How a watch advances although it is resumed after every change.
+//! How a reader resumes from a token, and a watch advances although it does so after every change.
 //!
 //! In a **round**, each partition is read to its end once. A token says how far the round is, and a
 //! resumed watch finishes it before it reads any partition again.
 
-use dunlin_protocol::NodeId;
+use std::sync::Arc;
+
 use dunlin_protocol::message::ScanCursor;
+use dunlin_protocol::{NodeId, Status};
 use tokio::time::Instant;
 
 use super::Feed;
 use crate::changes::groups::{Group, Origin, Turn, advance};
 use crate::changes::outline::Outline;
-use crate::changes::token::Round;
+use crate::changes::token::{ChangeToken, Mark, Round};
+use crate::error::Error;
 
 /// Up to this size in bytes, a token lists its sets of partitions. They then survive rebalancing.
 const LISTED_BYTES: usize = 256;
@@ -19,6 +22,38 @@ const LISTED_BYTES: usize = 256;
 const MAX_BYTES: usize = 2048;
 
 impl Feed {
+    /// Resumes from a token. One of another keyspace says nothing.
+    pub(in crate::changes) fn resume(&mut self, token: &ChangeToken) -> Result<(), Error> {
+        let own = self.empty_token();
+        if token.keys != own.keys {
+            let why = "the token belongs to a watch of another key or prefix";
+            return Err(Error::refused(Status::InvalidArgument, why));
+        }
+        let (mut rest, now) = (self.partitions.clone(), Instant::now());
+        let marks = token
+            .marks
+            .iter()
+            .filter(|_| token.keyspace == own.keyspace);
+        if token.keyspace == own.keyspace {
+            self.sources = token.sources();
+        }
+        let group = |(set, mark): &(_, Arc<Mark>)| {
+            Group::new(rest.take(set), Origin::Mark(mark.clone()), now)
+        };
+        self.groups = marks.map(group).collect();
+        self.groups.push(Group::new(rest, Origin::Start, now));
+        self.groups.retain(|it| !it.partitions.is_empty());
+        Ok(())
+    }
+
+    /// Returns a token that has no marks yet.
+    pub(in crate::changes) fn empty_token(&self) -> ChangeToken {
+        ChangeToken {
+            sources: self.sources.clone(),
+            ..ChangeToken::empty(self.holders.topology.cluster, &self.asked)
+        }
+    }
+
     /// Returns how far the round is, if the reader has had the present page up to `taken`. Returns
     /// `None` if the token's mark is enough.
     pub(in crate::changes) fn round(&self, taken: Option<ScanCursor>) -> Option<Round> {

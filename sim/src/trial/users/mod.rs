@@ -8,6 +8,7 @@ mod deletion;
 mod history;
 pub(super) mod inserts;
 pub(super) mod locks;
+mod records;
 #[cfg(feature = "redis")]
 pub(super) mod redis;
 mod remote_locks;

@@ -1,14 +1,11 @@
 //! `User`: a client that reads and writes keys at every level.
 
-use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
 use dunlin_client::{Client, WriteId};
-use dunlin_protocol::{
-    Action, Consistency, Level, Millis, NodeId, OpId, Outcome, Status, Tick, Times, Topology,
-};
+use dunlin_protocol::{Action, Consistency, Level, Millis, OpId, Outcome, Status, Tick, Times};
 
 use super::batch::{call_concurrently, call_many};
 use super::call::{Ended, call, failed};
@@ -38,7 +35,7 @@ const TOO_LATE: Duration = Duration::from_secs(2);
 
 pub(in crate::trial) struct User {
     pub(super) journal: Rc<Journal>,
-    number: usize,
+    pub(super) number: usize,
     /// A client with the present session, and the number of that.
     pub(super) client: Client,
     pub(super) session: usize,
@@ -158,7 +155,7 @@ impl User {
             .in_keyspace(&self.journal.name_of(self.journal.plan.keys[key].space))
     }
 
-    fn region(&self) -> &'static str {
+    pub(super) fn region(&self) -> &'static str {
         self.journal.plan.layout.region_of(self.number)
     }
 
@@ -236,67 +233,6 @@ impl User {
             !intent.action.is_write() || decides_alone || self.journal.plan.keys[intent.key].is_off;
         let is_there = replicas.voters().any(|it| is_local(it.node));
         !intent.level.is_local() || is_there && (is_safe || intent.level == Consistency::LocalOne)
-    }
-
-    /// Whether a running node of the user's region takes other nodes there for a key's replicas
-    /// than the newest topology does, and may so answer without the latest writes (R1).
-    pub(super) fn is_outdated(&self, key: usize, level: Consistency) -> bool {
-        // In `off`, a copy has reached half of the region's old replicas.
-        if level != Consistency::LocalQuorum || self.journal.plan.keys[key].is_off {
-            return false;
-        }
-        let local = |topology: &Topology| {
-            let old = self
-                .journal
-                .replicas(key, topology)
-                .into_iter()
-                .flat_map(|it| &it.old);
-            let is_local = |node| {
-                topology
-                    .member(node)
-                    .is_some_and(|it| it.region == self.region())
-            };
-            BTreeSet::from_iter(
-                old.filter(|it| is_local(it.node))
-                    .map(|it| (it.node, it.since)),
-            )
-        };
-        let (world, newest) = (self.journal.net.world(), self.journal.topology());
-        let nodes = world.nodes_in(self.region()).into_iter();
-        let mut known = nodes.filter_map(|node| world.machine(node).topology());
-        known.any(|it| it.epoch < newest.epoch && local(&it) != local(&newest))
-    }
-
-    /// Whether a quorum of a key needs a replica whose disk has been full since this time.
-    fn lacks_space(&self, key: usize, since: Tick) -> bool {
-        let (faults, topology) = (self.journal.net.world().played(), self.journal.topology());
-        let has_space = |node: NodeId| {
-            let full = Fault::full_disk(node.0 as usize).kind;
-            !(faults.iter())
-                .any(|it| it.fault.kind == full && it.ended.is_none_or(|at| since <= at))
-        };
-        (self.journal.replicas(key, &topology)).is_some_and(|it| !it.has_quorum(has_space))
-    }
-
-    /// Returns the record of a request that has just ended.
-    pub(super) fn op(
-        &self,
-        intent: Intent,
-        time: (Tick, Tick),
-        outcome: Outcome,
-        was_outdated: bool,
-    ) -> OpRecord {
-        OpRecord {
-            user: self.number,
-            region: self.region(),
-            is_at_quorum: intent.action.is_conditional()
-                || self.journal.plan.is_quorum(intent.key, intent.level),
-            is_region_outdated: was_outdated || self.is_outdated(intent.key, intent.level),
-            lacked_space: intent.level == Level::All.into()
-                && !intent.action.is_write()
-                && self.lacks_space(intent.key, time.0),
-            ..OpRecord::new(intent, time, outcome)
-        }
     }
 
     /// Returns the id and the delay of a write that is sent twice. Before the upgrade, chunks would
