@@ -45,10 +45,9 @@ pub(in crate::trial) struct OpRecord {
     pub(in crate::trial) is_at_quorum: bool,
     /// Whether a node of the region had not heard that the key has other replicas there.
     pub(in crate::trial) is_region_outdated: bool,
-    /// Whether it is a read at `all`, during which full disks left no quorum for a write-back.
-    pub(in crate::trial) lacked_space: bool,
-    /// Whether it removes the version of a field that one of several regions has listed (M2).
-    pub(in crate::trial) was_listed_locally: bool,
+    /// The newest version that it must see, if it relies on what a region's majority holds. That
+    /// goes for a map's delete (M2), and for a read at `all` that cannot write back (N4).
+    pub(in crate::trial) sees_up_to: Option<Stamp>,
 }
 
 /// An outcome query and its answer.
@@ -85,8 +84,7 @@ impl OpRecord {
             must_succeed: false,
             is_at_quorum: false,
             is_region_outdated: false,
-            lacked_space: false,
-            was_listed_locally: false,
+            sees_up_to: None,
         }
     }
 
@@ -100,6 +98,11 @@ impl OpRecord {
             }
             _ => self.outcome.status,
         }
+    }
+
+    /// Whether a write is newer than [all that this must see](Self::sees_up_to).
+    pub(in crate::trial) fn may_miss(&self, write: &Self) -> bool {
+        self.sees_up_to.is_some_and(|it| it < write.outcome.version)
     }
 
     /// Returns when the user could first rely on a write.

@@ -29,12 +29,11 @@ impl Case<'_> {
             if op.has_read() {
                 self.check_read(op, findings);
             } else if op.intent.level == Consistency::Session
-                && !op.was_listed_locally
                 && let Some(version) = op.written()
             {
                 // R5.
                 let obliges = |write: &OpRecord| {
-                    self.is_in_session(write, op)
+                    (self.is_in_session(write, op) && !op.may_miss(write))
                         .then_some(Invariant::SessionsHold)
                 };
                 self.check_shown(version, op.returned, op, &obliges, findings);
@@ -181,8 +180,7 @@ impl Case<'_> {
                 None
             }
             _ if self.spread_at(write).is_some_and(|at| at < read.invoked) => Some(lasts(write)),
-            // N4.
-            (_, level) if read.lacked_space && !write.is_covered() && level != LocalQuorum => None,
+            _ if read.may_miss(write) && !write.is_covered() => None,
             (Consistency::Level(Level::All), _) => is_before.then(|| lasts(write)),
             _ if !write.is_covered() || read.is_region_outdated => None,
             (LocalQuorum, EachQuorum) => is_before.then_some(Invariant::EveryRegionSees),

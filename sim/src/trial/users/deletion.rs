@@ -33,13 +33,16 @@ impl User {
         };
         let deletion = deletion.consistency(level_of(&client, &delete));
         let was_outdated = keys.iter().any(|key| self.is_outdated(*key, delete.level));
+        // A map's delete lists what its own region has.
+        let is_local = subject.cell().is_some() && journal.plan.layout.has_regions();
+        let held = |key: &usize| is_local.then(|| self.majority_version(*key, self.region()))?;
+        let held = Vec::from_iter(keys.iter().map(held));
         let (mut listed, invoked) = (Listed::default(), journal.stamp());
         self.tap.record();
         let report = deletion.run(&mut listed).await;
         let (time, recorded) = ((invoked, journal.stamp()), self.tap.take_recorded());
         let is_done = report.is_complete && report.error().is_none();
-        let is_local = subject.cell().is_some() && journal.plan.layout.has_regions();
-        for key in keys {
+        for (key, sees_up_to) in keys.into_iter().zip(held) {
             let (name, mut ops) = (&journal.plan.keys[key].name, Vec::<OpRecord>::new());
             for it in recorded.iter().filter(|it| it.key == *name) {
                 let outcome = it.outcome.clone();
@@ -62,7 +65,7 @@ impl User {
                     None if it.is_write => ops.push(OpRecord {
                         session: Some(self.session),
                         op_id: if has_id { it.op_id } else { OpId::ZERO },
-                        was_listed_locally: is_local,
+                        sees_up_to,
                         ..self.op(
                             Intent {
                                 key,
@@ -86,7 +89,7 @@ impl User {
                 let level = match delete.level {
                     // A serial scan promises the same as a quorum scan.
                     Consistency::Level(Level::Serial) => Level::Quorum.into(),
-                    // A write has no bound. A map's delete lists what its own region has.
+                    // A write has no bound.
                     Consistency::Bounded(_) if subject.cell().is_some() => Consistency::LocalQuorum,
                     Consistency::Session if is_local => Consistency::LocalQuorum,
                     level => level,

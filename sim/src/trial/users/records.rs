@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use dunlin_protocol::{Consistency, Level, NodeId, Outcome, Tick, Topology};
+use dunlin_protocol::{Consistency, Level, NodeId, Outcome, Stamp, Tick, Topology};
 
 use super::user::User;
 use crate::faults::Fault;
@@ -49,6 +49,21 @@ impl User {
         (self.journal.replicas(key, &topology)).is_some_and(|it| !it.has_quorum(has_space))
     }
 
+    /// Returns the newest version of a key that a majority of a region's replicas is seen to have
+    /// reached, or `None` if the region has no replica.
+    pub(super) fn majority_version(&self, key: usize, region: &str) -> Option<Stamp> {
+        let (topology, seen) = (self.journal.topology(), self.journal.observations(key));
+        let is_there = |node: &NodeId| topology.member(*node).is_some_and(|it| it.region == region);
+        let version = |node| {
+            let own = seen.iter().find(|it| it.node == node);
+            own.map_or(Stamp::ZERO, |it| it.head.version)
+        };
+        let nodes = self.journal.replicas(key, &topology)?.nodes();
+        let mut versions = Vec::from_iter(nodes.filter(is_there).map(version));
+        versions.sort_unstable();
+        versions.iter().rev().nth(versions.len() / 2).copied()
+    }
+
     /// Returns the record of a request that has just ended.
     pub(super) fn op(
         &self,
@@ -57,15 +72,19 @@ impl User {
         outcome: Outcome,
         was_outdated: bool,
     ) -> OpRecord {
+        let lacks_space = intent.level == Level::All.into()
+            && !intent.action.is_write()
+            && self.lacks_space(intent.key, time.0);
+        let topology = self.journal.topology();
+        let members = topology.members.iter().filter(|_| lacks_space);
+        let held = members.filter_map(|it| self.majority_version(intent.key, &it.region));
         OpRecord {
             user: self.number,
             region: self.region(),
             is_at_quorum: intent.action.is_conditional()
                 || self.journal.plan.is_quorum(intent.key, intent.level),
             is_region_outdated: was_outdated || self.is_outdated(intent.key, intent.level),
-            lacked_space: intent.level == Level::All.into()
-                && !intent.action.is_write()
-                && self.lacks_space(intent.key, time.0),
+            sees_up_to: held.max(),
             ..OpRecord::new(intent, time, outcome)
         }
     }

@@ -1,7 +1,7 @@
 //! Doctored facts. Each excuse holds only with the fact that it rests on.
 
 mod duplicates;
-mod full_disks;
+mod majorities;
 mod rollbacks;
 mod unsynced;
 
