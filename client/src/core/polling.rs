@@ -11,6 +11,7 @@ use super::{Core, Names, Purpose, decode_topology};
 use crate::error::{Error, ProtocolError};
 
 /// A request of the change feed to one node.
+#[derive(Clone)]
 pub(crate) struct FeedRequest {
     pub(crate) asked: AskFeed,
     pub(crate) witness: Option<Witness>,
@@ -107,6 +108,16 @@ impl Core {
     /// Returns whether a node is a member, and has not failed to answer recently.
     pub(crate) fn may_answer(&self, node: NodeId) -> bool {
         self.topology().member(node).is_some() && !self.session().is_silent(node, self.ticks.now())
+    }
+
+    /// Returns the error with which a reader ends, if no other node would answer either.
+    pub(crate) fn final_error(&self, miss: &Miss) -> Option<Error> {
+        match miss.cause {
+            // A replica that is down rejects nobody, and would be waited for.
+            Cause::Rejected => self.rejection().map(Error::of),
+            Cause::Refused if miss.error.status().is_permanent() => Some(miss.error.clone()),
+            Cause::Refused | Cause::Unanswered => None,
+        }
     }
 
     /// Asks a node for changes.

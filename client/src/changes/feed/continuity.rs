@@ -3,15 +3,16 @@
 //! Each request carries the witness of its node. A **check** brings the witness to a source that is
 //! not asked for pages, or to another node if the source has left the cluster.
 
+use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
 use dunlin_protocol::message::{FeedReply, Witness};
 use dunlin_protocol::{NodeId, Status, Version};
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep};
 
-use super::{Answer, Feed, FeedEvent, Mode, Pending};
-use crate::core::FeedRequest;
+use super::{AFTER_FAILURE, Answer, Feed, FeedEvent, Mode, Pending};
+use crate::core::{Core, FeedRequest};
 use crate::error::Error;
 
 /// Minimum time between two checks of a watch. A pass checks once, before its first page.
@@ -59,20 +60,21 @@ impl Feed {
     fn begin_checks(&mut self) {
         let names = self.core.names();
         let (topology, can_check) = (&names.topology, names.version() >= Version::BOOKKEEPING);
-        // The oldest member is the likeliest to have met a node that has left.
-        let members = topology.members.iter().map(|it| it.id);
-        let oldest = members.filter(|it| self.core.may_answer(*it)).min();
         for (&node, source) in &self.sources.0 {
-            let has_left = topology.member(node).is_none() && source.epoch <= topology.epoch;
-            let asked = oldest.filter(|_| has_left && can_check).unwrap_or(node);
+            let has_left =
+                can_check && topology.member(node).is_none() && source.epoch <= topology.epoch;
             let is_asked = self.flights.contains_key(&node) || self.checks.contains_key(&node);
-            if source.witness.is_some() && !is_asked && self.core.may_answer(asked) {
+            if source.witness.is_some() && !is_asked && (has_left || self.core.may_answer(node)) {
                 let request = FeedRequest {
                     asked: self.asked.clone(),
                     witness: source.witness,
                     has_others: true,
                 };
-                let answer = Box::pin(self.core.clone().poll_feed(asked, request));
+                let answer: Pending = if has_left {
+                    Box::pin(ask_any(self.core.clone(), request))
+                } else {
+                    Box::pin(self.core.clone().poll_feed(node, request))
+                };
                 let covered = source
                     .witness
                     .filter(|it| has_left || self.is_covered(node, *it));
@@ -134,5 +136,23 @@ impl Feed {
     pub(super) fn forget_sources(&mut self) {
         self.sources.0.clear();
         self.checks.clear();
+    }
+}
+
+/// Asks the members in turn until one answers, or the feed has to end. The oldest ones come
+/// first, because they are the likeliest to have met a node that has left.
+async fn ask_any(core: Arc<Core>, mut request: FeedRequest) -> Answer {
+    loop {
+        let mut members = Vec::from_iter(core.topology().members.iter().map(|it| it.id));
+        members.sort_by_key(|it| (!core.may_answer(*it), *it));
+        for node in members {
+            match core.clone().poll_feed(node, request.clone()).await {
+                Err(miss) if core.final_error(&miss).is_none() => {}
+                answer => return answer,
+            }
+        }
+        // Nodes that are only slow get more time at their second turn.
+        request.has_others = false;
+        sleep(AFTER_FAILURE).await;
     }
 }

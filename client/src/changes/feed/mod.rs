@@ -465,21 +465,15 @@ impl Feed {
                 got = (!reset.is_empty()).then(|| FeedEvent::Reset(all.clone().take(&reset)));
             }
             Ok(_) => self.change(node, &all, failed(Cause::Refused)),
-            Err(Miss { error, cause }) => {
-                // A replica that is down rejects nobody, and would be waited for.
-                if cause == Cause::Rejected
-                    && let Some(rejection) = self.core.rejection()
-                {
+            Err(miss) => {
+                if let Some(error) = self.core.final_error(&miss) {
                     self.release(node);
-                    return Err(Error::of(rejection));
+                    return Err(error);
                 }
+                let Miss { error, cause } = miss;
                 match error.status() {
                     Status::TooManyRequests => {
                         self.change(node, &all, |it| it.paused_until = now + BACKOFF);
-                    }
-                    status if cause == Cause::Refused && status.is_permanent() => {
-                        self.release(node);
-                        return Err(error);
                     }
                     _ => self.change(node, &all, failed(cause)),
                 }

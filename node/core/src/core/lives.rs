@@ -3,7 +3,7 @@
 //! A node must not run on an old copy of its data directory, because the copy lacks what the node
 //! acknowledged since. Peers recognise such a copy by its life, and refuse the node.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -46,6 +46,9 @@ pub struct Lives {
     /// The life of each member before the one in `seen`.
     #[serde(skip)]
     earlier: BTreeMap<NodeId, Life>,
+    /// The ids of the lives that this process has met.
+    #[serde(skip)]
+    met: BTreeSet<u64>,
     #[serde(skip)]
     unkept: Unkept,
     #[serde(skip)]
@@ -123,14 +126,14 @@ impl Lives {
         self.seen.contains_key(&node)
     }
 
-    /// Returns the present or former member whose last known life this is.
-    pub(crate) fn member_with(&self, life: u64) -> Option<NodeId> {
-        let found = self.seen.iter().find(|(_, it)| it.id == life);
-        found.map(|(node, _)| *node)
+    /// Whether this process has met a life of another node. A rollback would have ended both.
+    pub(crate) fn has_met(&self, life: u64) -> bool {
+        self.met.contains(&life)
     }
 
     /// Notes the life of a node that was judged and connected.
     pub(crate) fn see(&mut self, node: NodeId, life: Life) {
+        self.met.insert(life.id);
         let seen = self.seen.entry(node).or_default();
         if (seen.boot, seen.id) != (life.boot, life.id) {
             self.earlier.insert(node, std::mem::replace(seen, life));

@@ -140,7 +140,9 @@ fn readers_notice_a_rollback_of_all_nodes() {
 
 #[test]
 fn a_pass_notices_a_rollback_although_its_only_source_has_left() {
-    for is_rolled_back in [true, false] {
+    for (is_rolled_back, is_oldest_down) in
+        [(true, false), (true, true), (false, false), (false, true)]
+    {
         cluster(3, 3).run(async |net| {
             let (client, mut mirror) = (net.client().await?, Mirror::default());
             net.sleep(4 * SECOND).await;
@@ -150,6 +152,9 @@ fn a_pass_notices_a_rollback_although_its_only_source_has_left() {
             let source = client.contacted_node();
             if is_rolled_back {
                 snapshot.restore(&net).await;
+            } else {
+                net.crash(source.0 as usize);
+                net.restart(source.0 as usize);
             }
             net.world().join(None).await;
             net.world().leave(source.0 as usize).await;
@@ -157,9 +162,12 @@ fn a_pass_notices_a_rollback_although_its_only_source_has_left() {
                 net.sleep(SECOND).await;
             }
             let client = net.client().await?;
+            if is_oldest_down {
+                net.crash(if source.0 == 1 { 2 } else { 1 });
+            }
             mirror.resets = 0;
             mirror.take(&client, client.changes().since(token)).await;
-            assert!(is_rolled_back || mirror.resets == 0);
+            assert!(is_rolled_back || is_oldest_down || mirror.resets == 0);
             mirror.check("the pass", &stored(&client, "").await?)
         });
     }

@@ -40,12 +40,10 @@ impl Node {
             if witness.life == self.life.id {
                 witness.position <= self.replica.engine().end().get()
             } else {
-                // A member that has left in the witness's life was not rolled back since.
+                // A request without sets may bring the witness of a member that has left.
                 let lives = &self.gossip.lives;
-                let is_other = |node| node != self.id;
                 lives.own().has_kept(witness)
-                    || asked.sets.is_empty()
-                        && lives.member_with(witness.life).is_some_and(is_other)
+                    || asked.sets.is_empty() && lives.has_met(witness.life)
             }
         };
         let is_undone = |since| matches!(since, Since::Cut(_, cut) if self.is_undone(cut));
