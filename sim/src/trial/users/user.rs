@@ -180,23 +180,32 @@ impl User {
         self.is_demanding && !(self.journal.plan.is_tight && is_overload)
     }
 
+    /// Returns the times of all members, if they run and the cluster has adopted a wrong time.
+    fn wrong_times(&self) -> Option<Vec<Millis>> {
+        self.journal.facts.borrow().misled_at?;
+        let world = self.journal.net.world();
+        let time = |node| world.machine(node).time();
+        world.members().into_iter().map(time).collect()
+    }
+
     /// Whether an id of the user had to fail, in a cluster that has adopted a wrong time. A client
     /// that has long heard from no node cannot know that this time runs slow, or has jumped ahead.
-    /// It must learn of a jump from any answer, so this also notes the time of that.
-    fn is_mistimed(&mut self, id: OpId, outcome: &Outcome) -> bool {
-        let (world, facts) = (self.journal.net.world(), self.journal.facts.borrow());
-        let time = |node| world.machine(node).time();
-        let times = |_| Option::<Vec<Millis>>::from_iter(world.members().into_iter().map(time));
-        let Some(times) = facts.misled_at.and_then(times) else {
+    /// It must learn of a jump from the answer to any later request, so this notes `asked_at`.
+    fn is_mistimed(&mut self, id: OpId, outcome: &Outcome, asked_at: Option<Millis>) -> bool {
+        let Some(times) = self.wrong_times() else {
             return false;
         };
-        let (told, expiry) = (self.told, id.wall() + facts.op_lifetime);
+        let (told, expiry) = (
+            self.told,
+            id.wall() + self.journal.facts.borrow().op_lifetime,
+        );
         let has_expired = outcome.status == Status::OutcomeUnknown
             && outcome.message.contains(&Status::OpExpired.to_string());
-        if has_expired || is_acknowledged(outcome.status) {
-            self.told = times.iter().copied().min().unwrap_or(told);
+        if is_acknowledged(outcome.status) {
+            self.told = asked_at.unwrap_or(told);
         }
         if has_expired {
+            self.told = times.iter().copied().min().unwrap_or(told);
             !id.is_zero() && told <= expiry && self.told > expiry
         } else {
             outcome.status == Status::Timeout && times.iter().all(|it| *it < id.wall())
@@ -282,6 +291,7 @@ impl User {
                 .iter()
                 .map(|it| (self.is_allowed(it), self.is_outdated(it.key, it.level))),
         );
+        let asked_at = self.wrong_times().and_then(|it| it.into_iter().min());
         self.tap.clear();
         let (sent, invoked) = (client.attempts_sent(), journal.stamp());
         let ended = match &intents[..] {
@@ -328,7 +338,7 @@ impl User {
             let is_refused = is_invalid && !(was_allowed && self.is_allowed(&intent));
             // A key may have forgotten an id that is behind, and nodes refuse one far ahead.
             let forgets_soon = journal.plan.is_crowded() || journal.plan.is_tight;
-            let is_mistimed = self.is_mistimed(own_id, &outcome)
+            let is_mistimed = self.is_mistimed(own_id, &outcome, asked_at)
                 || status == Status::ClockSkew
                     && resend.is_some_and(|(id, _)| error > 0 || self.has_time_fallen_behind(id))
                 || error < 0
