@@ -216,6 +216,7 @@ def table(rows: Rows, against: Rows | None = None) -> list[str]:
 def check(program: str, turns: int) -> None:
     """Fails if an operation under load takes a tenth more instructions than counts.json says."""
     # Scheduling decides how many requests share a packet, so one run can be off by 4%.
+    # A periodic round of catch-up adds up to a fifth to the count that it falls into.
     runs = [instructions(program, WORKS, ["256 clients"], None) for _ in range(turns)]
     counted = {it[0]: round(median(run[it]["Instructions"] for run in runs)) for it in runs[0]}
     recorded = json.loads(LIMITS.read_text())
