@@ -40,6 +40,9 @@ COLUMNS = ["Instructions", "Allocations", *EVENTS.values()]
 ALLOCATORS = re.compile(r"(mi_w?)?(m|c|z|re)alloc(_small|_aligned)?|posix_memalign")
 # A node calls this through a trait object, so no build inlines it.
 REPLY = re.compile(r"Outbox.*>::reply_client")
+# Catch-up visits every partition once a second, which is every 100 s by the slow clock. That would
+# add up to a fifth to the one profile that it falls into.
+CATCH_UP_ROUND = "::raise_watermarks_of"
 # Nodes that run fewer instructions in half a second have answered all requests.
 QUIET_INSTRUCTIONS = 1_000_000
 
@@ -108,9 +111,12 @@ class Nodes:
         try:
             # It connects, and looks up the versions of its keys.
             self.profile(running, keys + 20 if work == "cas" else keys // 2)
-            text = self.profile(running, operations)
+            tries = (self.profile(running, operations) for _ in range(5))
+            text = next((it for it in tries if CATCH_UP_ROUND not in it), None)
         finally:
             running.kill()
+        if text is None:
+            sys.exit("a round of catch-up fell into each profile: stop the machine's other work")
         if profiles:
             (profiles / f"{work}-{load.split()[0]}.out").write_text(text)
         counts = read_profile(text)
@@ -216,7 +222,6 @@ def table(rows: Rows, against: Rows | None = None) -> list[str]:
 def check(program: str, turns: int) -> None:
     """Fails if an operation under load takes a tenth more instructions than counts.json says."""
     # Scheduling decides how many requests share a packet, so one run can be off by 4%.
-    # A periodic round of catch-up adds up to a fifth to the count that it falls into.
     runs = [instructions(program, WORKS, ["256 clients"], None) for _ in range(turns)]
     counted = {it[0]: round(median(run[it]["Instructions"] for run in runs)) for it in runs[0]}
     recorded = json.loads(LIMITS.read_text())
