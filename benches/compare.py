@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Measures Dunlin and its peers, and writes docs/BENCHMARKS.md and the README's figures.
 
-A default run takes over two hours on two cores. Each part's result is stored below
+A default run takes about four hours on two cores. Each part's result is stored below
 target/benchmarks/, so the same command resumes after a failure or Ctrl-C. The pages are written
 once all default parts have a result from the same binary. benches/README.md lists what to install.
 """
@@ -30,7 +30,7 @@ import peer_parts
 import results
 import steady
 from peers import installed, output
-from plan import LARGE, QUICK, ROOT, Figures, Plan, Sizes
+from plan import LARGE, QUICK, ROOT, Figures, Plan, Sizes, is_dynamic
 from results import Result, sha256
 
 # The flag that names a prebuilt helper, and the arguments of `cargo build` that make it.
@@ -38,6 +38,8 @@ HELPERS = {
     "peer-load": "--release -p dunlin-benches --features cassandra --bin peer-load",
     "engine": "--release -p dunlin-benches --features rocksdb --bench engine",
     "hunt": "--profile ci -p dunlin-hunt",
+    # For the parts that shift the clock, if the measured binary is static.
+    "dynamic": "--release -p dunlin-node --bin dunlin",
 }
 # Earlier names of these flags.
 ALIASES = {"peer-load": ["--etcd-load"]}
@@ -71,7 +73,7 @@ PARTS = {
     "hot-key": Part(feature_parts.hot_key),
     "overload": Part(overload.measure),
     "watches": Part(feature_parts.watch),
-    "expiry": Part(feature_parts.expiry, ("cc",)),
+    "expiry": Part(feature_parts.expiry, ("cc",), "dynamic"),
     "keyspaces": Part(feature_parts.many_keyspaces),
     "failure": Part(cluster_parts.failure),
     "background": Part(cluster_parts.background),
@@ -81,7 +83,7 @@ PARTS = {
     "wan": Part(cluster_parts.wan),
     # It frees gigabytes at its end, which can stall a VM's disk, so it comes last.
     "growth": Part(partial(cluster_parts.grow, nodes=3, factor=1)),
-    "steady": Part(steady.measure, ("cc",), is_default=False),
+    "steady": Part(steady.measure, ("cc",), "dynamic", is_default=False),
     "valkey": Part(peer_parts.valkey, ("valkey-server",), is_default=False),
     "batches": Part(cluster_parts.batched, ("wrk",), is_default=False),
     "one-node": Part(partial(cluster_parts.grow, nodes=1, factor=5), is_default=False),
@@ -157,6 +159,8 @@ def measure(options: argparse.Namespace, folder: Path) -> list[str]:
     stored, sizes = results.load(folder), options.sizes
     commit, host, digest = commit_of(options, stored), machine.describe(), sha256(options.program)
     helpers: dict[str, Path] = {it: vars(options)[it] for it in HELPERS if vars(options)[it]}
+    if is_dynamic(options.program):
+        helpers.setdefault("dynamic", options.program)
 
     def is_done(name: str) -> bool:
         it, helper = stored.get(name), helpers.get(PARTS[name].helper)

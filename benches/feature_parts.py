@@ -31,7 +31,8 @@ def hot_key(plan: Plan) -> Figures:
 
 def expiry(plan: Plan) -> Figures:
     seconds, values = 3 * plan.sizes.seconds, 1_000 * plan.sizes.seconds
-    options = reclaiming.arguments([plan.program, f"--seconds={seconds}", f"--values={values}"])
+    words = [str(plan.helper), f"--seconds={seconds}", f"--values={values}"]
+    options = reclaiming.arguments(words)
     rows = []
     for part in (reclaiming.tombstones, reclaiming.plain, reclaiming.serial, reclaiming.large):
         with ExitStack() as stack:

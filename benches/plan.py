@@ -1,5 +1,6 @@
 """What the parts of `compare.py` share: binaries, sizes, and the form of their results."""
 
+import subprocess
 import tempfile
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
@@ -74,6 +75,11 @@ class Plan:
 
     def rate(self, cluster: Cluster, work: str, *words: object) -> float:
         return float(self.report(cluster, work, *words)["per_second"])
+
+
+def is_dynamic(program: str | Path) -> bool:
+    """Returns whether a binary is linked dynamically, so that `LD_PRELOAD` can shift its clock."""
+    return b"libc.so" in subprocess.run(["ldd", program], capture_output=True, check=False).stdout
 
 
 def ratio(ours: float, theirs: float) -> str:

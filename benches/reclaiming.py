@@ -26,6 +26,7 @@ from unittest.mock import patch
 from catch_up import restart
 from dunlin_dev import Cluster, Processes, folder_on_disk
 from expiry import mount
+from plan import is_dynamic
 
 KEYSPACE = "measured"
 # Just too large for a single record.
@@ -116,8 +117,7 @@ def serial(options: argparse.Namespace, stack: ExitStack) -> Rates:
 
 def tombstones(options: argparse.Namespace, stack: ExitStack) -> Rates:
     """Deletes what it has stored, and restarts the cluster with a clock past the grace period."""
-    linked = subprocess.run(["ldd", options.program], capture_output=True, check=False).stdout
-    if b"libc.so" not in linked:
+    if not is_dynamic(options.program):
         sys.exit("a static binary ignores the shifted clock: use `cargo build --release`")
     wan = ["--regions", "a,b,c", "--wan", options.wan] if options.wan != "0" else []
     folder = stack.enter_context(tempfile.TemporaryDirectory(dir=folder_on_disk()))

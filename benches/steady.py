@@ -28,7 +28,7 @@ from statistics import fmean, median
 from dunlin_dev import Cluster, Processes, folder_on_disk
 from growth import disk_bytes, pids
 from overload import panel
-from plan import QUICK, Figures, Plan, row
+from plan import QUICK, Figures, Plan, is_dynamic, row
 from reclaiming import Node, wait
 
 KEYS, VALUE_BYTES, CACHE_BYTES_PER_KEY = 1_000_000, 1_000, 16
@@ -72,7 +72,7 @@ def churn(cluster: Cluster, numbers: range) -> int:
 
 def prepare(stack: ExitStack, program: str, keys: int, churned: int) -> Cluster:
     """Returns a loaded cluster that has just begun to collect tombstones."""
-    if b"libc.so" not in subprocess.run(["ldd", program], capture_output=True, check=False).stdout:
+    if not is_dynamic(program):
         sys.exit("a static binary ignores the shifted clock: use `cargo build --release`")
     folder = stack.enter_context(tempfile.TemporaryDirectory(dir=folder_on_disk()))
     source, library = Path(__file__).with_name("later_clock.c"), f"{folder}/later_clock.so"
@@ -168,7 +168,7 @@ def measure(plan: Plan) -> Figures:
     """The part `steady` of `compare.py`."""
     minutes, keys = (1, 20_000) if plan.sizes == QUICK else (60, KEYS)
     samples = []
-    for sample in sampled(plan.program, minutes, keys):
+    for sample in sampled(str(plan.helper), minutes, keys):
         samples.append(sample)
         print(*(f"{name} {it:.1f}" for name, it in sample.items()), sep=", ", flush=True)
     return report(samples) | {"minutes": minutes, "keys": keys}
