@@ -14,7 +14,7 @@ from results import Result, check_alike
 
 PAGE = "docs/BENCHMARKS.md"
 # These parts fill a whole section, and affect no other file.
-AMENDABLE = ["transactions", "maps"]
+AMENDABLE = ["cassandra-synced", "transactions", "maps"]
 
 REDIS_HEADLINES = {
     "`SET` at `quorum`": "quorum SET",
@@ -197,6 +197,8 @@ def amended(page: str, part: str, result: Result) -> str:
     setup += " **Other work disturbed it.**" if result.was_busy else ""
     text = f"{section(part, result)}\n\n{filled(setup, vars(result))}\n\n"
     head, *rest = re.split(r"(?m)^(?=## )", page)
+    for peer, ratios in all_ratios({part: result}).items():
+        head = re.sub(rf"(?m)^\| {peer} \|.*", extremes(peer, ratios), head)
     by_heading = {it.partition("\n")[0]: it for it in [*rest, text]}
     order = "".join(templates().values()).splitlines()
     return head + "".join(by_heading[it] for it in sorted(by_heading, key=order.index))

@@ -81,6 +81,13 @@ def test_amending_replaces_one_section_and_names_its_commit() -> None:
     assert "| New |" in page and "| Old |" not in page
 
 
+def test_amending_a_peer_updates_its_row_of_the_summary() -> None:
+    other = "| Cassandra | A | B |\n"
+    page = f"{other}| Cassandra, synced | Old | Old |\n\n## etcd\n"
+    page = pages.amended(page, "cassandra-synced", measured({"A": "2.0", "B": "3.0"}))
+    assert page.startswith(f"{other}| Cassandra, synced | A: **2.0×** | B: **3.0×** |\n\n## Cass")
+
+
 def test_every_part_has_a_section() -> None:
     assert pages.templates().keys() == {"lead", "readme", "head", *compare.PARTS}
 
