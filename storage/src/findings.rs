@@ -32,6 +32,17 @@ impl Findings {
         self.list(damage);
     }
 
+    /// Adds damage, unless its place is listed. A damaged record may be found in its own file and
+    /// through a table, and only the table shows that it is needed.
+    pub(crate) fn add_once(&mut self, damage: Damage) {
+        add_suspects(&mut self.suspects, &damage, &self.discards);
+        let mut listed = self.damaged.iter_mut();
+        match listed.find(|other| other.file == damage.file && other.offset == damage.offset) {
+            Some(same) => same.affected = same.affected.max(damage.affected),
+            None => self.list(damage),
+        }
+    }
+
     /// Adds damage of the log at this position.
     pub(crate) fn add_in_log(&mut self, damage: Damage, position: u64) {
         let is_void = |partition| self.discards.is_void_in_log(partition, position);

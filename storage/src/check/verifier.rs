@@ -294,17 +294,8 @@ impl Verifier<'_> {
             findings
                 .damaged
                 .into_iter()
-                .for_each(|damage| self.add(damage));
+                .for_each(|damage| self.findings.add_once(damage));
             return Ok(true);
-        }
-    }
-
-    /// Adds damage, unless it was reported before. A damaged record may be found in its own file
-    /// and through a table.
-    fn add(&mut self, damage: Damage) {
-        let is_same = |other: &Damage| other.file == damage.file && other.offset == damage.offset;
-        if !self.findings.damaged.iter().any(is_same) {
-            self.findings.add(damage);
         }
     }
 
@@ -315,13 +306,13 @@ impl Verifier<'_> {
                 self.manifest = manifest;
                 return Ok(true);
             }
-            Ok(None) => self.add(crate::disk::blob::damage(
+            Ok(None) => self.findings.add_once(crate::disk::blob::damage(
                 MANIFEST,
                 DamageKind::MissingFile,
                 1,
                 0,
             )),
-            Err(damage) => self.add(damage),
+            Err(damage) => self.findings.add_once(damage),
         }
         Ok(false)
     }

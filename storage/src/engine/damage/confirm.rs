@@ -59,6 +59,8 @@ impl Engine {
                 (0..table.blocks())
                     .filter_map(read)
                     .for_each(|it| self.note_read_error(&it));
+                // After an error, the scrubber checks it.
+                _ = self.check_table_end(table.id());
             }
         }
         is_readable

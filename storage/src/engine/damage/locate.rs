@@ -13,7 +13,7 @@ use crate::key::{KeyRef, encode_key, split_key};
 use crate::log::segment::Segment;
 use crate::place::{Place, SegmentId};
 use crate::sync::atomic::Ordering;
-use crate::table::PassedOver;
+use crate::table::{PassedOver, TableId};
 
 /// Maximum number of damaged chunks that are remembered. The scrubber finds the others again.
 const MAX_CHUNKS: usize = 65_536;
@@ -86,6 +86,12 @@ impl Engine {
             let is_covered = segment.base + segment.capacity <= self.backlog.covered();
             self.rot.note_segment(!segment.is_cold && !is_covered);
         }
+    }
+
+    /// Has a damaged table rewritten.
+    pub(super) fn condemn(&self, table: TableId) {
+        self.rot.condemned().insert(table);
+        self.backlog.is_due.store(true, Ordering::Relaxed);
     }
 
     /// Returns the damage of the live records in a damaged segment. Reads the whole index.

@@ -3,6 +3,7 @@
 //! Nothing here drops a record that can be read.
 
 mod confirm;
+mod latent;
 pub(super) mod locate;
 mod recheck;
 pub(super) mod rot;

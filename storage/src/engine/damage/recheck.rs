@@ -19,7 +19,6 @@ use crate::key::{KeyRef, Prefix, encode_key, prefix, split_key};
 use crate::log::segment::subtract;
 use crate::place::{Place, table_of_file};
 use crate::suspects::Suspects;
-use crate::sync::atomic::Ordering;
 use crate::table::TableId;
 
 /// Bytes of one step of the maintenance that a salvage waits for.
@@ -152,8 +151,7 @@ impl Engine {
                 && let Some(id) = table_of_file(&damage.file).map(TableId)
             {
                 drop(view);
-                *self.rot.condemned() = Some(id);
-                self.backlog.is_due.store(true, Ordering::Relaxed);
+                self.condemn(id);
                 self.maintain_until(|view| view.levels.tables().all(|it| it.id() != id))?;
                 return Ok(false);
             }

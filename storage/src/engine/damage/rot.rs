@@ -15,8 +15,8 @@ pub(crate) struct Rot {
     chunks: Mutex<BTreeSet<Vec<u8>>>,
     /// What the owner keeps but does not serve. Never held across I/O or another lock.
     aside: Mutex<BTreeSet<(PartitionId, KeyspaceId)>>,
-    /// A table that must be compacted, because its damaged blocks hold up a salvage.
-    condemned: Mutex<Option<TableId>>,
+    /// Tables that must be rewritten, because of a damaged end or blocks that hold up a salvage.
+    condemned: Mutex<BTreeSet<TableId>>,
     /// The files and offsets of damaged blocks that a compaction waits to drop.
     awaited: Mutex<BTreeSet<(String, u64)>>,
     has_news: AtomicBool,
@@ -36,10 +36,10 @@ impl Rot {
             .expect("no thread panics while it holds what is set aside")
     }
 
-    pub(crate) fn condemned(&self) -> MutexGuard<'_, Option<TableId>> {
+    pub(crate) fn condemned(&self) -> MutexGuard<'_, BTreeSet<TableId>> {
         self.condemned
             .lock()
-            .expect("no thread panics while it holds the condemned table")
+            .expect("no thread panics while it holds the condemned tables")
     }
 
     pub(super) fn awaited(&self) -> MutexGuard<'_, BTreeSet<(String, u64)>> {

@@ -13,8 +13,8 @@ use crate::table::BLOCK_LEN;
 
 impl Engine {
     /// The scrubber's step: reads and checks the next part, about `slice_bytes` bytes, of the
-    /// tables and segments. The owner chooses the rate, for example so that everything is read once
-    /// a week.
+    /// tables, the manifest and the segments. The owner chooses the rate, for example so that
+    /// everything is read once a week.
     ///
     /// # Errors
     /// A file cannot be read. The next step continues with the next file.
@@ -58,7 +58,7 @@ impl Engine {
         *self.scrub.lock().expect("the scrubber does not panic") = place;
     }
 
-    /// Checks the next block of a table.
+    /// Checks the next block of a table, and with the last one, the rest of its file.
     fn scrub_table(
         &self,
         check: &mut Checker<'_>,
@@ -76,6 +76,9 @@ impl Engine {
                 is_in_segments: true,
                 ..ScrubPlace::default()
             };
+            if let Some(damage) = self.check_manifest()? {
+                check.findings.add(damage);
+            }
             return Ok(false);
         };
         let number = if table.id().0 == place.id {
@@ -100,17 +103,20 @@ impl Engine {
             return Ok(false);
         }
         match table.read_block(number, Wait::Allowed) {
-            Ok(_) => {
-                check.bytes += table.stored_len(number);
-                Ok(false)
-            }
+            Ok(_) => check.bytes += table.stored_len(number),
             Err(ReadError::Damaged(damage)) => {
                 check.bytes += BLOCK_LEN as u64;
                 check.findings.add(damage);
-                Ok(false)
             }
-            Err(error) => Err(error.into()),
+            Err(error) => return Err(error.into()),
         }
+        if number + 1 == table.blocks() {
+            check.bytes += table.meta().file_len - table.meta().filter.offset;
+            if let Some(damage) = self.check_table_end(table.id())? {
+                check.findings.add(damage);
+            }
+        }
+        Ok(false)
     }
 
     /// Checks the next part of a segment. Returns `true` if there are no more segments.
@@ -155,7 +161,7 @@ impl Engine {
         if check.findings.count > found && place.searched != Some(id) {
             place.searched = Some(id);
             for damage in self.find_losses(&segment)? {
-                check.findings.add(damage);
+                check.findings.add_once(damage);
             }
         }
         if stopped < end {

@@ -68,7 +68,7 @@ fn check(engine: &Engine, partitions: impl Iterator<Item = u16>, generation: Key
 }
 
 /// Flushes the memtable to a table.
-fn to_table(engine: &Engine) {
+pub(super) fn to_table(engine: &Engine) {
     flush(engine);
     assert!(engine.snapshot("s").expect("flushes"));
     engine.remove_snapshot("s").expect("removes");

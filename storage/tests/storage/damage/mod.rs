@@ -3,6 +3,7 @@
 mod absences;
 mod healing;
 mod last_write;
+mod latent;
 mod losses;
 mod outside;
 mod rot;

@@ -154,15 +154,15 @@ impl Engine {
 
     /// Whether tables have to be merged, or rewritten without discarded data.
     pub(crate) fn is_compaction_due(&self, view: &View) -> bool {
-        let condemned = *self.rot.condemned();
+        let condemned = self.rot.condemned().clone();
         view.discards.is_pending()
-            || condemned.is_some_and(|id| view.levels.tables().any(|it| it.id() == id))
+            || !condemned.is_empty() && view.levels.tables().any(|it| condemned.contains(&it.id()))
             || self.next_compaction(view).is_some()
     }
 
-    /// Whether a table has to be rewritten, without discarded data or without damaged blocks.
+    /// Whether a table has to be rewritten, without discarded data or without damage.
     fn is_unclean(&self, view: &View, table: &Table) -> bool {
-        view.may_have_discarded(table) || *self.rot.condemned() == Some(table.id())
+        view.may_have_discarded(table) || self.rot.condemned().contains(&table.id())
     }
 
     /// The target length of a level below level 0.

@@ -1,0 +1,109 @@
+//! Rot in what only an opening reads. The scrubber has to repair it before the next opening.
+
+use dunlin_protocol::PartitionId;
+use dunlin_storage::{Affected, Damage, Engine, MemoryDisk, verify};
+
+use super::healing::to_table;
+use crate::support::{key, look, maintain, open, record, store, value};
+
+/// Four tables are merged, and the fifth stays in level 0.
+const KEYS: u8 = 5;
+
+/// Returns an engine with a table in level 0 and one in level 1.
+fn filled() -> (MemoryDisk, Engine) {
+    let disk = MemoryDisk::new();
+    let (engine, _) = open(&disk);
+    for n in 0..KEYS {
+        store(&engine, key(n.into(), b"k"), &record(1, [n; 200])).expect("stores");
+        to_table(&engine);
+        maintain(&engine);
+    }
+    assert_eq!(tables(&disk).len(), 2);
+    (disk, engine)
+}
+
+fn tables(disk: &MemoryDisk) -> Vec<String> {
+    let names = disk.names().into_iter();
+    names.filter(|name| name.ends_with(".tbl")).collect()
+}
+
+fn scrub(engine: &Engine) -> Vec<Damage> {
+    let scrubbed = engine.scrub(u64::MAX).expect("reads");
+    assert!(scrubbed.ended);
+    scrubbed.damaged
+}
+
+#[track_caller]
+fn assert_repaired(disk: &MemoryDisk, engine: Engine) {
+    assert!(engine.suspect_partitions().is_empty());
+    if engine.wants_upkeep() {
+        maintain(&engine);
+    }
+    assert!(!engine.wants_upkeep());
+    drop(engine);
+    let (engine, recovery) = open(disk);
+    assert_eq!(recovery.damaged, []);
+    for n in 0..KEYS {
+        assert_eq!(value(&engine, key(n.into(), b"k")), Some(vec![n; 200]));
+    }
+}
+
+#[test]
+fn the_scrubber_finds_every_flipped_byte_of_a_table_or_the_manifest() {
+    let (disk, _) = filled();
+    for name in tables(&disk).into_iter().chain(["MANIFEST".to_owned()]) {
+        for byte in 0..disk.contents(&name).expect("there").len() as u64 {
+            let (disk, engine) = filled();
+            disk.flip_bit(&name, 8 * byte + byte % 8);
+            let [damage] = &scrub(&engine)[..] else {
+                panic!("{name} at {byte}");
+            };
+            assert_eq!(damage.file, name);
+            match damage.affected {
+                Affected::Nothing => assert_repaired(&disk, engine),
+                // Only a block has data that is not in memory.
+                _ => assert!(name != "MANIFEST" && damage.offset == 0, "{damage}"),
+            }
+        }
+    }
+}
+
+#[test]
+fn several_tables_with_a_rotten_footer_are_rewritten() {
+    let (disk, engine) = filled();
+    for name in tables(&disk) {
+        let len = disk.contents(&name).expect("there").len() as u64;
+        disk.flip_bit(&name, 8 * (len - 30));
+    }
+    assert_eq!(scrub(&engine).len(), 2);
+    assert_repaired(&disk, engine);
+}
+
+#[test]
+fn wrong_reads_of_the_whole_disk_rewrite_no_table() {
+    let (disk, engine) = filled();
+    let before = tables(&disk);
+    disk.garble_reads(u64::MAX);
+    scrub(&engine);
+    disk.heal();
+    maintain(&engine);
+    assert_eq!(tables(&disk), before);
+}
+
+#[test]
+fn a_rotten_live_record_is_never_reported_as_harmless() {
+    let (disk, engine) = filled();
+    // The log leaves the segment, so that only tables refer to it.
+    for n in 0..30 {
+        store(&engine, key(9, &[n]), &record(1, [n; 200])).expect("stores");
+        to_table(&engine);
+        maintain(&engine);
+    }
+    let held = look(&engine, key(2, b"k")).register.record.expect("there");
+    let segment = held.place.segment().expect("large").file_name();
+    disk.flip_bit(&segment, 8 * (held.place.offset() + 150));
+    for found in [verify(&disk).expect("reads").damaged, scrub(&engine)] {
+        let affected = Vec::from_iter(found.iter().map(|damage| damage.affected));
+        assert_eq!(affected, [Affected::Partition(PartitionId(2))]);
+    }
+}
