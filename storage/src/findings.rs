@@ -36,8 +36,16 @@ impl Findings {
     /// through a table, and only the table shows that it is needed.
     pub(crate) fn add_once(&mut self, damage: Damage) {
         add_suspects(&mut self.suspects, &damage, &self.discards);
-        let mut listed = self.damaged.iter_mut();
-        match listed.find(|other| other.file == damage.file && other.offset == damage.offset) {
+        // All records of a missing segment have offset 0, but they may be of different partitions.
+        let includes = |wide, narrow| {
+            wide == narrow || wide == Affected::Everything || narrow == Affected::Nothing
+        };
+        let is_same = |other: &&mut Damage| {
+            let (ours, theirs) = (damage.affected, other.affected);
+            (&other.file, other.offset) == (&damage.file, damage.offset)
+                && (includes(ours, theirs) || includes(theirs, ours))
+        };
+        match self.damaged.iter_mut().find(is_same) {
             Some(same) => same.affected = same.affected.max(damage.affected),
             None => self.list(damage),
         }

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use dunlin_protocol::Canary;
 use rustix::io::Errno;
 
+use super::file::PAGES;
 use super::{Disk, DiskFile, Wait};
 use crate::error::ReadError;
 
@@ -55,6 +56,15 @@ pub(crate) fn evict(disk: &dyn Disk, name: &str) {
         && let Ok(len) = file.len()
     {
         file.evict(0, len);
+    }
+}
+
+/// Evicts the pages that begin in the next range of a sequential read, so that it checks the device.
+/// That read then caches them again.
+pub(crate) fn evict_ahead(file: &dyn DiskFile, next: Range<u64>) {
+    let start = next.start.next_multiple_of(PAGES);
+    if start < next.end {
+        file.evict(start, next.end - start);
     }
 }
 

@@ -19,7 +19,7 @@ use crate::error::OpenError;
 use crate::place::{SEGMENTS_DIR, TABLES_DIR};
 
 /// A multiple of every page size. The kernel evicts only whole pages.
-const PAGES: u64 = 2 << 20;
+pub(super) const PAGES: u64 = 2 << 20;
 
 /// Bytes of a deleted file that are freed at once. With online discard (TRIM), freeing a whole
 /// table can block the device for tens of milliseconds, and a compaction deletes many in a row.

@@ -17,7 +17,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 pub(crate) use access::{
-    WholeFile, evict, grow, is_lost, open, read_all, read_at, read_into, read_twice, write_zeros,
+    WholeFile, evict, evict_ahead, grow, is_lost, open, read_all, read_at, read_into, read_twice,
+    write_zeros,
 };
 pub use access::{read_past_damage, write_all};
 pub use file::FileDisk;

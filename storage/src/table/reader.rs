@@ -308,6 +308,16 @@ impl Table {
         (self.file).prefetch(self.index.offset(number), self.stored_len(number));
     }
 
+    /// Calls [`disk::evict_ahead`] for a block. The last one includes the rest of the file.
+    pub(crate) fn evict_ahead(&self, number: usize) {
+        let end = if number + 1 < self.blocks() {
+            self.index.offset(number + 1)
+        } else {
+            self.meta.file_len
+        };
+        disk::evict_ahead(&*self.file, self.index.offset(number)..end);
+    }
+
     /// Reads and checks a block.
     pub(crate) fn read_block(&self, number: usize, wait: Wait) -> Result<Block, ReadError> {
         let (offset, end) = (self.index.offset(number), self.index.offset(number + 1));

@@ -15,6 +15,7 @@ pub(crate) enum Call {
     Remove,
     SyncDir,
     Read,
+    Evict,
     Write,
     Sync,
     Resize,
@@ -103,6 +104,9 @@ impl Disk for Intercepted {
 }
 
 impl DiskFile for InterceptedFile {
+    fn evict(&self, _offset: u64, _len: u64) {
+        _ = (self.hook)(Call::Evict, &self.name);
+    }
     fn read_at(&self, offset: u64, buffer: &mut [u8]) -> io::Result<usize> {
         (self.hook)(Call::Read, &self.name)?;
         self.file.read_at(offset, buffer)

@@ -3,10 +3,10 @@
 //! An open engine has both in memory, so it can write them again. The next opening could not, and
 //! would make all partitions suspect.
 
-use crate::disk::blob::load_once;
+use crate::disk::blob::{self, load_once};
 use crate::disk::evict;
 use crate::engine::Engine;
-use crate::error::{Affected, Damage, FileError, OpenError};
+use crate::error::{Affected, Damage, DamageKind, FileError, OpenError};
 use crate::manifest::MANIFEST;
 use crate::table::{Table, TableId};
 
@@ -26,10 +26,12 @@ impl Engine {
         Ok(damage.inspect(|_| self.condemn(id)))
     }
 
-    /// Checks the manifest, and stores it again if it is damaged.
+    /// Checks the manifest, and stores it again if it is damaged or missing.
     pub(in crate::engine) fn check_manifest(&self) -> Result<Option<Damage>, OpenError> {
+        evict(&*self.disk, MANIFEST);
         let damage = self.confirmed(|| match load_once(&*self.disk, MANIFEST) {
-            Ok(_) => Ok(None),
+            Ok(Some(_)) => Ok(None),
+            Ok(None) => Ok(Some(blob::damage(MANIFEST, DamageKind::MissingFile, 1, 0))),
             Err(FileError::Damaged(damage)) => Ok(Some(damage)),
             Err(error) => Err(error.into()),
         })?;

@@ -2,11 +2,12 @@
 //! again.
 
 use crate::check::checker::Checker;
-use crate::disk::Wait;
+use crate::disk::{Wait, evict_ahead};
 use crate::engine::Engine;
 use crate::engine::counters::count;
 use crate::engine::maintenance::scrub_place::{ScrubPlace, Scrubbed};
 use crate::error::{OpenError, ReadError};
+use crate::log::frame::MAX_FRAME_LEN;
 use crate::log::segment::SEGMENT_HEADER_LEN;
 use crate::place::SegmentId;
 use crate::table::BLOCK_LEN;
@@ -102,6 +103,7 @@ impl Engine {
         if number >= table.blocks() {
             return Ok(false);
         }
+        table.evict_ahead(number);
         match table.read_block(number, Wait::Allowed) {
             Ok(_) => check.bytes += table.stored_len(number),
             Err(ReadError::Damaged(damage)) => {
@@ -110,11 +112,10 @@ impl Engine {
             }
             Err(error) => return Err(error.into()),
         }
-        if number + 1 == table.blocks() {
-            check.bytes += table.meta().file_len - table.meta().filter.offset;
-            if let Some(damage) = self.check_table_end(table.id())? {
-                check.findings.add(damage);
-            }
+        if number + 1 == table.blocks()
+            && let Some(damage) = self.check_table_end(table.id())?
+        {
+            check.findings.add(damage);
         }
         Ok(false)
     }
@@ -149,6 +150,9 @@ impl Engine {
         };
         let end = segment.written();
         let limit = start.saturating_add(slice);
+        // The first slice follows the header, and the last frame of a slice may end after its limit.
+        let reach = limit.saturating_add(MAX_FRAME_LEN as u64).min(end);
+        evict_ahead(&*segment.file, start - SEGMENT_HEADER_LEN as u64..reach);
         let mut first = Checker::new(&*self.disk, check.manifest, self.backlog.covered());
         let mut stopped = first.frames(&*segment.file, id, start..end, limit)?;
         let found = check.findings.count;

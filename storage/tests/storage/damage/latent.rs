@@ -1,10 +1,13 @@
 //! Rot in what only an opening reads. The scrubber has to repair it before the next opening.
 
+use std::sync::{Arc, Once};
+
 use dunlin_protocol::PartitionId;
 use dunlin_storage::{Affected, Damage, Engine, MemoryDisk, verify};
 
 use super::healing::to_table;
-use crate::support::{key, look, maintain, open, record, store, value};
+use crate::intercepted::{Call, Intercepted};
+use crate::support::{SMALL, key, look, maintain, open, record, store, value};
 
 /// Four tables are merged, and the fifth stays in level 0.
 const KEYS: u8 = 5;
@@ -77,6 +80,41 @@ fn several_tables_with_a_rotten_footer_are_rewritten() {
     }
     assert_eq!(scrub(&engine).len(), 2);
     assert_repaired(&disk, engine);
+}
+
+#[test]
+fn a_missing_manifest_is_stored_again() {
+    let (disk, engine) = filled();
+    disk.take("MANIFEST");
+    assert_eq!(scrub(&engine).len(), 1);
+    assert_repaired(&disk, engine);
+}
+
+#[test]
+fn the_page_cache_hides_no_rot_from_the_scrubber() {
+    let (disk, engine) = filled();
+    let held = look(&engine, key(2, b"k")).register.record.expect("there");
+    let segment = held.place.segment().expect("large").file_name();
+    let table = tables(&disk).remove(0);
+    let footer = disk.contents(&table).expect("there").len() as u64 - 30;
+    for (name, byte) in [
+        ("MANIFEST".to_owned(), 20),
+        (table.clone(), 10),
+        (table, footer),
+        (segment, held.place.offset() + 150),
+    ] {
+        let (disk, _) = filled();
+        let (device, rotten, once) = (disk.clone(), name.clone(), Once::new());
+        let cached = Intercepted::new(disk, move |call, file| {
+            if call == Call::Evict && file == rotten {
+                once.call_once(|| device.flip_bit(file, 8 * byte));
+            }
+            Ok(())
+        });
+        let (engine, _) = Engine::open(Arc::new(cached), SMALL).expect("opens");
+        let files = Vec::from_iter(scrub(&engine).into_iter().map(|damage| damage.file));
+        assert_eq!(files, [name]);
+    }
 }
 
 #[test]
