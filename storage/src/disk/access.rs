@@ -59,8 +59,8 @@ pub(crate) fn evict(disk: &dyn Disk, name: &str) {
     }
 }
 
-/// Evicts the pages that begin in the next range of a sequential read, so that it checks the device.
-/// That read then caches them again.
+/// Evicts the pages that begin in the next range of a sequential read, so that it checks the
+/// device. That read then caches them again.
 pub(crate) fn evict_ahead(file: &dyn DiskFile, next: Range<u64>) {
     let start = next.start.next_multiple_of(PAGES);
     if start < next.end {

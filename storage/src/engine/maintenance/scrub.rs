@@ -150,7 +150,7 @@ impl Engine {
         };
         let end = segment.written();
         let limit = start.saturating_add(slice);
-        // The first slice follows the header, and the last frame of a slice may end after its limit.
+        // The first slice follows the header, and a slice's last frame may pass its limit.
         let reach = limit.saturating_add(MAX_FRAME_LEN as u64).min(end);
         evict_ahead(&*segment.file, start - SEGMENT_HEADER_LEN as u64..reach);
         let mut first = Checker::new(&*self.disk, check.manifest, self.backlog.covered());
