@@ -13,7 +13,7 @@ from plan import ROOT, Figures, cells, row
 from results import Result, check_alike
 
 PAGE = "docs/BENCHMARKS.md"
-# These parts fill a whole section, and affect no other file.
+# These parts fill a whole section. Amending one does not update the README's worst ratio.
 AMENDABLE = ["cassandra-synced", "transactions", "maps"]
 
 REDIS_HEADLINES = {

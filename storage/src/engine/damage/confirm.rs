@@ -59,7 +59,7 @@ impl Engine {
                 (0..table.blocks())
                     .filter_map(read)
                     .for_each(|it| self.note_read_error(&it));
-                // After an error, the scrubber checks it.
+                // If this check fails, the scrubber's next round repeats it.
                 _ = self.check_table_end(table.id());
             }
         }

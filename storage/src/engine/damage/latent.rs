@@ -11,7 +11,7 @@ use crate::manifest::MANIFEST;
 use crate::table::{Table, TableId};
 
 impl Engine {
-    /// Checks a table's filter, index and footer. Has the table rewritten if they are damaged.
+    /// Checks a table's filter, index and footer. Schedules a rewrite if they are damaged.
     pub(in crate::engine) fn check_table_end(
         &self,
         id: TableId,

@@ -88,7 +88,7 @@ impl Engine {
         }
     }
 
-    /// Has a damaged table rewritten.
+    /// Schedules the rewrite of a damaged table.
     pub(super) fn condemn(&self, table: TableId) {
         self.rot.condemned().insert(table);
         self.backlog.is_due.store(true, Ordering::Relaxed);
