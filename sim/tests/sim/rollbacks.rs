@@ -7,9 +7,9 @@ use std::time::Duration;
 use dunlin_client::{Client, Level, NodeId, Setting};
 use dunlin_node_core::admin::recovery;
 use dunlin_protocol::phrase::AWAITS_COPIES;
-use dunlin_sim::{Cluster, Net, Result};
+use dunlin_sim::{Cluster, Fault, Net, Result};
 
-use crate::survivors::{assess, cluster};
+use crate::survivors::{assess, cluster, strand};
 
 const SECOND: Duration = Duration::from_secs(1);
 const SPARES: usize = 2;
@@ -32,6 +32,151 @@ fn a_node_that_joined_after_a_snapshot_does_not_undo_the_rollback() {
         let client = net.client_with(|it| it.contact_points.truncate(1)).await?;
         assert_eq!(client.topology().members.len(), 3);
         client.put("key", 1).consistency(Level::All).await?;
+        Ok(())
+    });
+}
+
+#[test]
+fn a_node_that_no_other_copy_lists_never_replaces_their_topology() {
+    for (is_rolled_back, has_met) in [(true, true), (false, true), (false, false)] {
+        cluster().run(async move |net| {
+            let mut copies = Vec::from([1, 2, 3].map(|node| (node, net.files(node))));
+            if !has_met {
+                net.crash(1);
+            }
+            let joiner = net.add_node().await?;
+            let client = net.client().await?;
+            for name in ["late-1", "late-2", "late-3"] {
+                client.create_keyspace(name, &[]).await?;
+            }
+            net.sleep(15 * SECOND).await;
+            net.crash(joiner);
+            copies.extend(is_rolled_back.then(|| (joiner, net.files(joiner))));
+            roll_back(&net, copies).await;
+            (1..=3).for_each(|node| net.restart(node));
+            net.sleep(8 * SECOND).await;
+            let connect = async || net.client_with(|it| it.contact_points.truncate(1)).await;
+            connect().await?.create_keyspace("fresh", &[]).await?;
+
+            // After some starts, the others no longer look like old copies.
+            for _ in 0..2 {
+                (1..=3).for_each(|node| net.crash(node));
+                net.sleep(SECOND).await;
+                (1..=3).for_each(|node| net.restart(node));
+                net.sleep(8 * SECOND).await;
+            }
+            net.restart(joiner);
+            net.sleep(8 * SECOND).await;
+            (1..=joiner).for_each(|node| net.crash(node));
+            net.sleep(SECOND).await;
+            [1, joiner].into_iter().for_each(|node| net.restart(node));
+            net.sleep(12 * SECOND).await;
+            (2..=3).for_each(|node| net.restart(node));
+            net.sleep(8 * SECOND).await;
+            let topology = connect().await?.topology();
+            assert_eq!(topology.members.len(), 3, "{is_rolled_back} {has_met}");
+            assert!(topology.keyspace_named("fresh").is_some());
+            Ok(())
+        });
+    }
+}
+
+#[test]
+fn a_key_that_is_serial_in_few_copies_keeps_later_writes() {
+    const KEYS: usize = 60;
+    let key = |n: usize| format!("k{n}");
+    for nodes in [3, 6] {
+        Cluster::new(nodes).seeds(0..2).run(async move |net| {
+            let client = net.client().await?;
+            for n in 0..KEYS {
+                client.put(key(n), 1).await?;
+            }
+            let mut copies = Vec::from_iter((2..=nodes).map(|node| (node, net.files(node))));
+            for n in 0..KEYS {
+                client.put(key(n), 2).if_present().await?;
+            }
+            net.sleep(3 * SECOND).await;
+            copies.push((1, net.files(1)));
+            roll_back(&net, copies).await;
+            (2..=nodes).for_each(|node| net.restart(node));
+            net.sleep(8 * SECOND).await;
+
+            // A write needs fewer round trips than catch-up.
+            net.inject(Fault::slow_network(SECOND / 20).lasting(10 * SECOND));
+            net.restart(1);
+            let writers = net.spawn_each(KEYS, |n| {
+                let (net, client) = (net.clone(), client.clone());
+                async move {
+                    while !match n % 3 {
+                        0 => client.put(key(n), 3).timeout(SECOND).await.is_ok(),
+                        1 => client.delete(key(n)).timeout(SECOND).await.is_ok(),
+                        _ => {
+                            let put = |key| client.put(key, 3).timeout(SECOND);
+                            client.write_many([key(n), key(n + KEYS)].map(put)).await[0].is_ok()
+                        }
+                    } {
+                        pause(&net, 50).await;
+                    }
+                    Ok::<_, dunlin_sim::Error>(())
+                }
+            });
+            writers.join().await?;
+            net.sleep(10 * SECOND).await;
+            for n in 0..KEYS {
+                let read = client.get(key(n)).consistency(Level::All);
+                assert_eq!(read.number().await?, (n % 3 != 1).then_some(3), "k{n}");
+            }
+            Ok(())
+        });
+    }
+}
+
+#[test]
+fn plain_writes_wait_for_a_replica_that_stops_right_after_a_rollback() {
+    for returns in [true, false] {
+        cluster().run(async move |net| {
+            let client = net.client().await?;
+            let copies = Vec::from([1, 2, 3].map(|node| (node, net.files(node))));
+            roll_back(&net, copies).await;
+            (1..=2).for_each(|node| net.restart(node));
+            net.sleep(8 * SECOND).await;
+            net.restart(3);
+            let reason = async |node| client.status_of(NodeId(node), SECOND).await;
+            for node in 1..=2 {
+                while reason(node).await?.reason.contains(AWAITS_COPIES) {
+                    net.sleep(SECOND / 100).await;
+                }
+            }
+            (1..=3).for_each(|node| net.crash(node));
+            net.sleep(SECOND).await;
+            (1..=2).for_each(|node| net.restart(node));
+            net.sleep(8 * SECOND).await;
+            let why = reason(1).await?.reason;
+            assert!(why.contains("in sync with node 3"), "{why}");
+            assert!(client.put("key", 1).await.is_err(), "it waits");
+            client.put("serial", 1).if_absent().await?;
+            if returns {
+                net.restart(3);
+            } else {
+                recovery::accept_loss(&client, &assess(&client).await?).await?;
+            }
+            net.sleep(8 * SECOND).await;
+            client.put("key", 1).await?;
+            assert_eq!(reason(1).await?.reason, "");
+            Ok(())
+        });
+    }
+}
+
+#[test]
+fn a_rolled_back_node_rejoins_although_it_knows_none_of_its_peers() {
+    cluster().run(async |net| {
+        let (_, client) = strand(&net).await?;
+        let copies = Vec::from([1, 4, 5].map(|node| (node, net.files(node))));
+        roll_back(&net, copies).await;
+        [1, 4, 5].into_iter().for_each(|node| net.restart(node));
+        net.sleep(8 * SECOND).await;
+        client.put("key", 3).consistency(Level::All).await?;
         Ok(())
     });
 }
@@ -189,7 +334,9 @@ fn one_node_that_waits_after_a_rollback_holds_up_no_other() {
             let status = client.status_of(NodeId(node), SECOND).await?;
             assert_eq!(status.reason.contains(AWAITS_COPIES), node == 1);
         }
-        client.put("key", 1).await?;
+        for n in 0..20 {
+            client.put(format!("k{n}"), 1).await?;
+        }
         Ok(())
     });
 }

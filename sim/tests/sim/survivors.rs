@@ -47,7 +47,7 @@ fn a_survivor_learns_of_another_that_joined_while_it_was_down() {
 
 /// Replaces nodes 2 and 3 by 4 and 5 while node 1 is down. Returns a client that knows only the
 /// first members, and another one.
-async fn strand(net: &Net) -> Result<(Client, Client)> {
+pub(crate) async fn strand(net: &Net) -> Result<(Client, Client)> {
     let (stale, client) = (net.client().await?, net.client().await?);
     client.put("key", 1).consistency(Level::All).await?;
     net.crash(1);

@@ -39,6 +39,12 @@ pub struct Lives {
     /// releases ignore and drop the field.
     #[serde(default)]
     is_rolled_back: bool,
+    /// Whether all members have run since, but the replica is not yet in sync with them.
+    #[serde(default)]
+    is_unsynced: bool,
+    /// The members that have met this node and no longer know it, so they were rolled back.
+    #[serde(default)]
+    forgotten_by: BTreeSet<NodeId>,
     /// Whether this node has not met all members since its first start. Its directory may be a copy
     /// from before that start, so it learns of a rollback only from other nodes.
     #[serde(default)]
@@ -126,6 +132,17 @@ impl Lives {
         self.seen.contains_key(&node)
     }
 
+    /// Notes that a member refuses this node as unknown.
+    pub(crate) fn note_unknown_to(&mut self, node: NodeId) {
+        if self.has_seen(node) && self.forgotten_by.insert(node) {
+            self.unkept = Unkept::Life;
+        }
+    }
+
+    pub(crate) fn is_forgotten_by(&self, node: NodeId) -> bool {
+        self.forgotten_by.contains(&node)
+    }
+
     /// Whether this process has met a life of another node. A rollback would have ended both.
     pub(crate) fn has_met(&self, life: u64) -> bool {
         self.met.contains(&life)
@@ -134,6 +151,9 @@ impl Lives {
     /// Notes the life of a node that was judged and connected.
     pub(crate) fn see(&mut self, node: NodeId, life: Life) {
         self.met.insert(life.id);
+        if self.forgotten_by.remove(&node) {
+            self.unkept = Unkept::Life;
+        }
         let seen = self.seen.entry(node).or_default();
         if (seen.boot, seen.id) != (life.boot, life.id) {
             self.earlier.insert(node, std::mem::replace(seen, life));
@@ -195,6 +215,15 @@ impl Lives {
         self.is_rolled_back
     }
 
+    /// Whether the replica may lack serial records that only other copies have.
+    pub(crate) fn is_unsynced(&self) -> bool {
+        self.is_rolled_back || self.is_unsynced
+    }
+
+    pub(crate) fn end_sync(&mut self) {
+        (self.is_unsynced, self.unkept) = (false, Unkept::Life);
+    }
+
     pub(crate) fn is_new(&self) -> bool {
         self.is_new
     }
@@ -212,6 +241,7 @@ impl Lives {
         } else {
             Unkept::Life
         };
+        self.is_unsynced |= self.is_rolled_back;
         (self.is_rolled_back, self.is_new, self.unkept) = (false, false, self.unkept.max(unkept));
     }
 

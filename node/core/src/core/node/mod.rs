@@ -162,6 +162,7 @@ impl Node {
         let gossip = Gossip::new(node, data, life, lives, standing, timekeeper, seed);
         let mut replica = Replica::new(node, replica, store, times, reserve);
         replica.recall_pendings(gossip.placement());
+        replica.unsynced = gossip.lives.is_unsynced().then(Box::default);
         let healing = Healing::new(node);
         let mut machines = Machines::new(node, coordinator, times, seed);
         machines.jobs.topology.first_look_at = (life.boot.0 > 1).then_some(Tick(0));
@@ -430,7 +431,7 @@ impl Node {
         self.with_machines(judging, out, Machines::handle_timeout);
         if self.next_round() <= now.tick {
             self.shedding.handle_round(now.tick);
-            self.review_rollback();
+            self.review_rollback(now.tick);
             self.send_notice(judging, out);
             self.with_machines(judging, out, Machines::handle_round);
             self.heal(judging, out);

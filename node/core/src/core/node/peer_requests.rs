@@ -73,7 +73,7 @@ impl Node {
                 let is_rolled_back = notice.is_rolled_back;
                 self.peers.note(from, notice, now.tick);
                 if is_rolled_back {
-                    self.review_rollback();
+                    self.review_rollback(now.tick);
                 }
                 Some((asker, PeerReplyBody::Pong))
             }
@@ -120,6 +120,9 @@ impl Node {
                 }
                 if let PeerRequest::Repair(RepairRequest::Roots(asked)) = &request {
                     self.peers.set_behind(from, asked.is_behind);
+                    if let Some(unsynced) = &mut self.replica.unsynced {
+                        unsynced.hear(from, asked.is_behind, now.tick);
+                    }
                 }
                 if let PeerRequest::Register(call) = &request {
                     let is_repair = matches!(call.request, RegisterRequest::Install { .. });

@@ -24,9 +24,23 @@ impl Node {
     }
 
     /// Returns the topology for a member that does not know this node. It is empty if this node is
-    /// new, and may have only a part of the topology.
-    pub fn offer(&self) -> Bytes {
+    /// new, and may have only a part of the topology, or if a rollback may have left this node out.
+    /// `is_alone` says that the member [cannot have continued](Self::is_alone_since_rollback).
+    pub fn offer(&mut self, to: NodeId, is_alone: bool) -> Bytes {
+        self.gossip.lives.note_unknown_to(to);
+        let (lives, members) = (&self.gossip.lives, &self.placement().topology().members);
+        if lives.is_rolled_back() && !is_alone
+            || members.iter().any(|it| lives.is_forgotten_by(it.id))
+        {
+            return Bytes::new();
+        }
         self.gossip.topologies.for_peer()
+    }
+
+    /// Whether this node has met no member since a rollback, so that all still wait for it.
+    pub fn is_alone_since_rollback(&self) -> bool {
+        let (lives, members) = (&self.gossip.lives, &self.placement().topology().members);
+        lives.is_rolled_back() && !members.iter().any(|it| lives.has_seen(it.id))
     }
 
     /// Explains the strangers that have called for longer than a new member would.

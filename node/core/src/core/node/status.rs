@@ -8,15 +8,16 @@ use dunlin_protocol::availability::Report;
 use dunlin_protocol::message::{
     ClientRequest, Health, NodeSettings, NodeSummary, Notice, PeerRequest, RepairRequest, ReplyBody,
 };
-use dunlin_protocol::system::{INVITATIONS, ISSUER};
 use dunlin_protocol::{
     Canary, KeyspaceId, Moving, NodeList, Now, Replicas, Right, Status, Tick, Version,
 };
 
 use super::Node;
+use super::machines::repairs;
 use super::time::explain;
 use crate::core::outbox::Outbox;
 use crate::core::repair::Healing;
+use crate::core::replica::is_written_early;
 use crate::core::timekeeper::Deviation;
 use crate::core::topology::Prospect;
 
@@ -202,26 +203,42 @@ impl Node {
         (is_asked || is_displaced).then(|| (Status::NotReady, Report::OLD_TOPOLOGY.to_owned()))
     }
 
-    /// Notes which members this node still awaits after a rollback.
-    pub(super) fn review_rollback(&mut self) {
+    /// Notes which members this node still awaits after a rollback, and ends its replica's wait.
+    pub(super) fn review_rollback(&mut self, now: Tick) {
         self.machines.jobs.topology.unmet = self.gossip.unmet_since_rollback(&self.peers);
+        let lives = &self.gossip.lives;
+        if !lives.is_unsynced() {
+            return;
+        }
+        let unsynced = self.replica.unsynced.get_or_insert_default();
+        if lives.is_rolled_back() {
+            return;
+        }
+        unsynced.met_at.get_or_insert(now);
+        // Version 1 has no catch-up.
+        if unsynced.is_over || !repairs(self.gossip.placement()) {
+            self.replica.unsynced = None;
+            self.gossip.lives.end_sync();
+        }
     }
 
     /// Returns the refusal of a write while members are awaited. A later topology in their copies
     /// may have moved the key already, and nothing would take the write to its new replicas.
     #[inline]
-    pub(super) fn early_write(&mut self, request: &ClientRequest) -> Option<(Status, String)> {
+    pub(super) fn early_write(
+        &mut self,
+        request: &ClientRequest,
+        now: Tick,
+    ) -> Option<(Status, String)> {
         if !self.gossip.lives.is_rolled_back() || request.needs()?.1 != Right::Write {
             return None;
         }
-        // An awaited node may need a new certificate, and a lost invitation does no harm.
         if let ClientRequest::Operate(it) | ClientRequest::OperateAt(it, _) = request
-            && it.keyspace == KeyspaceId::SYSTEM
-            && [INVITATIONS, ISSUER].contains(&it.key.as_bytes())
+            && is_written_early(it.keyspace, &it.key)
         {
             return None;
         }
-        self.review_rollback();
+        self.review_rollback(now);
         let wait = self.machines.jobs.topology.awaited_copies()?;
         Some((Status::NotReady, format!("it takes no writes yet: {wait}")))
     }
@@ -254,7 +271,8 @@ impl Node {
     /// Returns the node's worst problem with an explanation, or [`Health::Ready`].
     pub(super) fn health(&self, now: Now) -> (Health, String) {
         let (health, reason) = self.own_health(now);
-        match self.machines.jobs.topology.awaited_copies() {
+        let unsynced = || Some(self.replica.unsynced.as_ref()?.explain());
+        match (self.machines.jobs.topology.awaited_copies()).or_else(unsynced) {
             Some(wait) if reason.is_empty() => (health, wait),
             Some(wait) => (health, format!("{reason}. Besides, {wait}")),
             None => (health, reason),

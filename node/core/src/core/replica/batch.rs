@@ -133,7 +133,12 @@ impl Replica {
             let KeyCall {
                 partition, number, ..
             } = call.keys[*at];
+            let unit = Unit {
+                keyspace: call.keyspace,
+                partition,
+            };
             let is_valid = is_in_time
+                && !(is_write && self.is_unsynced(unit, &call.keys[*at].key))
                 && self
                     .check_held(placement, call.keyspace, partition)
                     .is_ok_and(|own| own == number)

@@ -277,6 +277,12 @@ impl Replica {
                 "the keyspace has no serial operations",
             ));
         }
+        if self.is_unsynced(unit_of(call), &call.key)
+            && matches!(call.request, RegisterRequest::Write { .. })
+        {
+            let why = "the replica is not in sync yet after a rollback";
+            return Err(refuse(Status::NotReady, why));
+        }
         let suspects = self.store.engine.suspect_partitions();
         let may_vote = !suspects.contains(call.partition);
         let stores = stores_only(&call.request) && !self.renewed.contains(&call.partition);

@@ -36,6 +36,7 @@ mod replaced;
 mod reply_queue;
 mod serial_expiries;
 mod store;
+mod unsynced;
 mod uploads;
 mod watchers;
 
@@ -49,6 +50,7 @@ pub(crate) use damage::{CHUNKS, Inspected, Inspection, Rechecked, Restoration};
 pub(crate) use dropped::DROPPED;
 pub(crate) use feed::{FeedRead, FeedWork};
 pub(crate) use listing::{CURSORS, JobRead, JobWork, Nominated, SMALL_VALUE};
+pub(crate) use unsynced::{Unsynced, is_written_early};
 pub(crate) use watchers::Interest;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -121,6 +123,7 @@ pub(crate) struct Replica {
     pub(crate) pendings: Pendings,
     pub(crate) future: FutureKeys,
     pub(crate) replaced: Replaced,
+    pub(crate) unsynced: Option<Box<Unsynced>>,
     commits: Option<DeferredCommits>,
     pub(crate) watchers: Watchers,
     /// The drops that were carried out, if a simulation records them.
@@ -195,6 +198,7 @@ impl Replica {
             watchers: Watchers::default(),
             future: FutureKeys::default(),
             replaced: Replaced::new(reserve),
+            unsynced: None,
             commits: None,
             drops: None,
             tick: Tick::default(),

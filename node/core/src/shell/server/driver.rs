@@ -236,8 +236,12 @@ impl Receiver for Driver {
         self.node.borrow().membership(node)
     }
 
-    fn offer(&self) -> Bytes {
-        self.node.borrow().offer()
+    fn offer(&self, to: NodeId, is_alone: bool) -> Bytes {
+        self.node.borrow_mut().offer(to, is_alone)
+    }
+
+    fn is_alone_since_rollback(&self) -> bool {
+        self.node.borrow().is_alone_since_rollback()
     }
 
     fn judge(&self, node: NodeId, life: &Life) -> Result<(), String> {

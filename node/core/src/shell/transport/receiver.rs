@@ -26,8 +26,12 @@ pub trait Receiver {
     /// has certified them.
     fn membership(&self, node: NodeId) -> Membership;
     /// Returns the topology for a member that does not know this node, or nothing.
-    fn offer(&self) -> Bytes {
+    fn offer(&self, _to: NodeId, _is_alone: bool) -> Bytes {
         Bytes::new()
+    }
+    /// Whether this node has met no member since a rollback.
+    fn is_alone_since_rollback(&self) -> bool {
+        false
     }
     /// Returns the reason if a peer runs on an old copy of its data directory and must be refused.
     fn judge(&self, node: NodeId, life: &Life) -> Result<(), String>;

@@ -185,6 +185,7 @@ impl CatchUp {
         for number in Vec::from_iter(over.map(|(number, _)| *number)) {
             self.give_up(number, cx);
         }
+        self.review_unsynced(cx);
     }
 
     /// Begins the rounds that are due. Call it every second.
@@ -192,6 +193,7 @@ impl CatchUp {
         self.handle_placement(cx);
         self.requests.expire(cx);
         self.keep_file(cx);
+        self.review_unsynced(cx);
         let is_full = cx.replica.engine().is_disk_full();
         if std::mem::replace(&mut self.was_full, is_full) && !is_full {
             self.cursors.end_pauses(cx.now.tick);

@@ -151,7 +151,7 @@ impl CatchUp {
         let request = PeerRequest::Repair(RepairRequest::Roots(AskRoots {
             from: cx.me,
             epoch: comparison.epoch,
-            is_behind: cx.peers.is_behind(cx.me),
+            is_behind: cx.peers.is_behind(cx.me) || cx.replica.unsynced.is_some(),
             second: comparison.cut.as_ref().map(|cut| cut.second),
             spans: comparison.spans.clone(),
         }));

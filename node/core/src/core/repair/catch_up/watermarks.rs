@@ -9,7 +9,7 @@ use dunlin_protocol::{Canary, Epoch, KeyspaceId, NodeId, ReplicaSet, Tick};
 use dunlin_protocol::{MAX_REPLICAS, PreferenceList, Quorums};
 
 use super::CatchUp;
-use super::cursors::{Marks, UnitState};
+use super::cursors::{Cursor, Marks, UnitState};
 use crate::core::context::Context;
 use crate::core::replica::Replica;
 use crate::core::timekeeper::Pauses;
@@ -143,6 +143,38 @@ impl CatchUp {
             // Every request tells the peer, and the next round may be seconds away.
             for member in &cx.placement.topology().members {
                 self.ask_cut(member.id, cx);
+            }
+        }
+    }
+
+    /// After a rollback, opens the units for plain writes that have the serial records of all
+    /// copies. A peer that is in sync has them, too.
+    pub(super) fn review_unsynced(&mut self, cx: &mut Context<'_>) {
+        let Some(unsynced) = &mut cx.replica.unsynced else {
+            return;
+        };
+        unsynced.open.clear();
+        unsynced.awaited.clear();
+        (unsynced.is_over, self.is_urgent) = (true, true);
+        for (unit, state) in &self.cursors.units {
+            let replicas = cx.placement.replicas(unit.keyspace, unit.partition);
+            let old = replicas.map_or(&[][..], |it| &it.old);
+            let has_data = |node| old.iter().any(|it| it.node == node);
+            let is_late = |time| unsynced.met_at.is_some() && time >= unsynced.met_at;
+            let vouches = |peer: &Cursor| {
+                let since = unsynced.synced_peers.get(&peer.node);
+                has_data(peer.node) && since.is_some_and(|it| peer.covered > Some(*it))
+            };
+            let is_synced = state.peers.is_empty()
+                || is_late(state.complete)
+                || state.peers.iter().any(vouches);
+            unsynced.is_over &= is_synced;
+            // Every quorum with a replica that still copies has a majority of the old ones, too.
+            if is_synced || !has_data(cx.me) {
+                unsynced.open.insert(*unit);
+            } else {
+                let awaited = state.peers.iter().filter(|it| !is_late(it.covered));
+                unsynced.awaited.extend(awaited.map(|it| it.node));
             }
         }
     }
