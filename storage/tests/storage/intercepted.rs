@@ -15,7 +15,8 @@ pub(crate) enum Call {
     Remove,
     SyncDir,
     Read,
-    Evict,
+    /// With the offset and the length.
+    Evict(u64, u64),
     Write,
     Sync,
     Resize,
@@ -104,8 +105,8 @@ impl Disk for Intercepted {
 }
 
 impl DiskFile for InterceptedFile {
-    fn evict(&self, _offset: u64, _len: u64) {
-        _ = (self.hook)(Call::Evict, &self.name);
+    fn evict(&self, offset: u64, len: u64) {
+        _ = (self.hook)(Call::Evict(offset, len), &self.name);
     }
     fn read_at(&self, offset: u64, buffer: &mut [u8]) -> io::Result<usize> {
         (self.hook)(Call::Read, &self.name)?;

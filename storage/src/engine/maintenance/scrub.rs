@@ -164,6 +164,8 @@ impl Engine {
         }
         if check.findings.count > found && place.searched != Some(id) {
             place.searched = Some(id);
+            // The search also reads the records of later slices.
+            segment.file.evict(0, end);
             for damage in self.find_losses(&segment)? {
                 check.findings.add_once(damage);
             }

@@ -1,9 +1,9 @@
 //! Rot in what only an opening reads. The scrubber has to repair it before the next opening.
 
-use std::sync::{Arc, Once};
+use std::sync::{Arc, Mutex, Once};
 
 use dunlin_protocol::PartitionId;
-use dunlin_storage::{Affected, Damage, Engine, MemoryDisk, verify};
+use dunlin_storage::{Affected, Damage, Engine, MemoryDisk, Options, verify};
 
 use super::healing::to_table;
 use crate::intercepted::{Call, Intercepted};
@@ -106,7 +106,7 @@ fn the_page_cache_hides_no_rot_from_the_scrubber() {
         let (disk, _) = filled();
         let (device, rotten, once) = (disk.clone(), name.clone(), Once::new());
         let cached = Intercepted::new(disk, move |call, file| {
-            if call == Call::Evict && file == rotten {
+            if matches!(call, Call::Evict(..)) && file == rotten {
                 once.call_once(|| device.flip_bit(file, 8 * byte));
             }
             Ok(())
@@ -115,6 +115,36 @@ fn the_page_cache_hides_no_rot_from_the_scrubber() {
         let files = Vec::from_iter(scrub(&engine).into_iter().map(|damage| damage.file));
         assert_eq!(files, [name]);
     }
+}
+
+#[test]
+fn the_page_cache_hides_no_loss_in_a_later_slice_of_a_segment() {
+    let (disk, rot) = (MemoryDisk::new(), Arc::new(Mutex::new(Vec::<u64>::new())));
+    let (device, hidden) = (disk.clone(), rot.clone());
+    let cached = Intercepted::new(disk, move |call, file| {
+        if let (Call::Evict(offset, len), true) = (call, file.starts_with("segments")) {
+            let is_evicted = |byte: &mut u64| *byte >= offset && *byte - offset < len;
+            for byte in hidden.lock().expect("no panic").extract_if(.., is_evicted) {
+                device.flip_bit(file, 8 * byte);
+            }
+        }
+        Ok(())
+    });
+    let options = Options {
+        compresses: false,
+        ..Options::default()
+    };
+    let (engine, _) = Engine::open(Arc::new(cached), options).expect("opens");
+    for n in 0..200u8 {
+        store(&engine, key(n.into(), b"k"), &record(1, vec![n; 40_000])).expect("stores");
+    }
+    to_table(&engine);
+    let held = |n| look(&engine, key(n, b"k")).register.record.expect("there");
+    let bytes = [0, 199].map(|n| held(n).place.offset() + 150);
+    rot.lock().expect("no panic").extend(bytes);
+    while !engine.scrub(64 << 10).expect("reads").ended {}
+    let suspects = engine.suspect_partitions();
+    assert!(suspects.contains(PartitionId(0)) && suspects.contains(PartitionId(199)));
 }
 
 #[test]

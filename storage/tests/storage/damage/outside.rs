@@ -22,7 +22,7 @@ type Watch = Arc<dyn Fn() + Send + Sync>;
 /// Returns a disk that calls `watch` before each change, and with `counts_reads` before each read.
 fn watched(disk: &MemoryDisk, watch: Watch, counts_reads: bool) -> Intercepted {
     Intercepted::new(disk.clone(), move |call, _| {
-        if counts_reads || !matches!(call, Call::Open | Call::Read | Call::Evict) {
+        if counts_reads || !matches!(call, Call::Open | Call::Read | Call::Evict(..)) {
             watch();
         }
         Ok(())
