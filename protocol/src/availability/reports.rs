@@ -26,7 +26,7 @@ pub struct Report {
     has_old_topology: bool,
     has_hung_disk: bool,
     has_full_disk: bool,
-    /// Whether it refuses clients' writes after a rollback. As a replica, it still stores writes.
+    /// Whether clients' writes wait there after a rollback.
     pub(super) awaits_copies: bool,
     pub(super) decides_serial: bool,
     /// The nodes that it reaches, including itself.
@@ -65,7 +65,7 @@ impl Report {
             has_old_topology: reason.starts_with(Self::OLD_TOPOLOGY),
             has_hung_disk: reason.starts_with(Self::DISK_HANGS),
             has_full_disk: health == Health::Full || reason.starts_with(Self::DISK_FULL),
-            awaits_copies: reason.contains(crate::phrase::AWAITS_COPIES),
+            awaits_copies: crate::phrase::awaits_rollback(reason),
             decides_serial: !reason.starts_with(Self::REGIONAL_CLOCK),
             reaches,
         }

@@ -42,5 +42,12 @@ pub const REWRITE_VALUES: &str = "store again or delete";
 pub const STOP_NODE: &str = "or stop it";
 /// Begins the reason why the topology cannot change after a rollback.
 pub const AWAITS_COPIES: &str = "after a rollback, the topology waits for";
+/// Begins the reason why a replica refuses plain writes after a rollback.
+pub const AWAITS_SYNC: &str = "after a rollback, plain writes wait until the node is in sync with";
 /// Follows the ids of running nodes that the topology lacks.
 pub const STRANGERS: &str = "running, and missing from this topology";
+
+/// Whether a node's reason says that writes wait for other nodes after a rollback.
+pub fn awaits_rollback(reason: &str) -> bool {
+    reason.contains(AWAITS_COPIES) || reason.contains(AWAITS_SYNC)
+}

@@ -5,8 +5,8 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use dunlin_client::{Client, Level, NodeId, Setting};
-use dunlin_node_core::admin::recovery;
-use dunlin_protocol::phrase::AWAITS_COPIES;
+use dunlin_node_core::admin::{Statuses, recovery};
+use dunlin_protocol::phrase::{AWAITS_COPIES, AWAITS_SYNC};
 use dunlin_sim::{Cluster, Fault, Net, Result};
 
 use crate::survivors::{assess, cluster, strand};
@@ -38,16 +38,18 @@ fn a_node_that_joined_after_a_snapshot_does_not_undo_the_rollback() {
 
 #[test]
 fn a_node_that_no_other_copy_lists_never_replaces_their_topology() {
-    for (is_rolled_back, has_met) in [(true, true), (false, true), (false, false)] {
+    for case in 0..8 {
+        let [is_rolled_back, has_met, is_twice] = [1, 2, 4].map(|bit| case & bit != 0);
         cluster().run(async move |net| {
-            let mut copies = Vec::from([1, 2, 3].map(|node| (node, net.files(node))));
+            let copy = || Vec::from([1, 2, 3].map(|node| (node, net.files(node))));
+            let mut copies = copy();
             if !has_met {
                 net.crash(1);
             }
             let joiner = net.add_node().await?;
-            let client = net.client().await?;
+            let stale = net.client().await?;
             for name in ["late-1", "late-2", "late-3"] {
-                client.create_keyspace(name, &[]).await?;
+                stale.create_keyspace(name, &[]).await?;
             }
             net.sleep(15 * SECOND).await;
             net.crash(joiner);
@@ -65,20 +67,38 @@ fn a_node_that_no_other_copy_lists_never_replaces_their_topology() {
                 (1..=3).for_each(|node| net.restart(node));
                 net.sleep(8 * SECOND).await;
             }
-            net.restart(joiner);
-            net.sleep(8 * SECOND).await;
-            (1..=joiner).for_each(|node| net.crash(node));
-            net.sleep(SECOND).await;
+            (1..=3).for_each(|node| net.crash(node));
+            roll_back(&net, if is_twice { copy() } else { Vec::new() }).await;
             [1, joiner].into_iter().for_each(|node| net.restart(node));
             net.sleep(12 * SECOND).await;
+            if !is_twice {
+                // `recover` does this.
+                let relayed = stale.relay_topology(NodeId(joiner as u64), NodeId(1)).await;
+                let refusal = relayed.expect_err("refused").to_string();
+                assert!(refusal.contains("has left node 4 out"), "{refusal}");
+            }
             (2..=3).for_each(|node| net.restart(node));
             net.sleep(8 * SECOND).await;
             let topology = connect().await?.topology();
-            assert_eq!(topology.members.len(), 3, "{is_rolled_back} {has_met}");
+            assert_eq!(topology.members.len(), 3, "case {case}");
             assert!(topology.keyspace_named("fresh").is_some());
             Ok(())
         });
     }
+}
+
+#[test]
+fn a_node_rejoins_peers_that_have_all_joined_since_a_rollback() {
+    cluster().run(async |net| {
+        roll_back(&net, Vec::from([1, 2, 3].map(|it| (it, net.files(it))))).await;
+        net.healed().await;
+        net.sleep(8 * SECOND).await;
+        let (_, client) = strand(&net).await?;
+        net.restart(1);
+        net.sleep(5 * SECOND).await;
+        client.put("key", 3).consistency(Level::All).await?;
+        Ok(())
+    });
 }
 
 #[test]
@@ -153,12 +173,15 @@ fn plain_writes_wait_for_a_replica_that_stops_right_after_a_rollback() {
             net.sleep(8 * SECOND).await;
             let why = reason(1).await?.reason;
             assert!(why.contains("in sync with node 3"), "{why}");
-            assert!(client.put("key", 1).await.is_err(), "it waits");
+            let refused = client.put("key", 1).await.expect_err("it waits");
+            assert!(refused.to_string().contains(AWAITS_SYNC), "{refused}");
             client.put("serial", 1).if_absent().await?;
             if returns {
                 net.restart(3);
             } else {
-                recovery::accept_loss(&client, &assess(&client).await?).await?;
+                let damage = assess(&client).await?;
+                assert!(damage.is_awaiting);
+                recovery::accept_loss(&client, &damage).await?;
             }
             net.sleep(8 * SECOND).await;
             client.put("key", 1).await?;
@@ -169,14 +192,20 @@ fn plain_writes_wait_for_a_replica_that_stops_right_after_a_rollback() {
 }
 
 #[test]
-fn a_rolled_back_node_rejoins_although_it_knows_none_of_its_peers() {
+fn a_rolled_back_node_that_knows_none_of_its_peers_can_be_given_up() {
     cluster().run(async |net| {
         let (_, client) = strand(&net).await?;
         let copies = Vec::from([1, 4, 5].map(|node| (node, net.files(node))));
         roll_back(&net, copies).await;
         [1, 4, 5].into_iter().for_each(|node| net.restart(node));
         net.sleep(8 * SECOND).await;
-        client.put("key", 3).consistency(Level::All).await?;
+        net.crash(1);
+        net.sleep(8 * SECOND).await;
+        let statuses = Statuses::ask(&client, client.status().await?, SECOND).await?;
+        recovery::accept_loss(&client, &recovery::assess(&client, &statuses).await?).await?;
+        net.sleep(8 * SECOND).await;
+        assert_eq!(client.get("key").number().await?, Some(2));
+        client.put("key", 3).await?;
         Ok(())
     });
 }

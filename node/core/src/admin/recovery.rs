@@ -114,7 +114,7 @@ async fn look(client: &Client, statuses: &Statuses) -> Result<Damage, AdminError
     let members = topology.members.iter().map(|member| member.id);
     let is_awaiting = statuses
         .answering()
-        .any(|it| it.reason.contains(dunlin_protocol::phrase::AWAITS_COPIES));
+        .any(|it| dunlin_protocol::phrase::awaits_rollback(&it.reason));
     // One that never ran had nothing. After a rollback, only its own copy shows whether it ran.
     let may_have_run = |node: &NodeId| is_awaiting || !topology.newcomers.contains_key(node);
     let gone = BTreeSet::from_iter(members.filter(is_silent).filter(may_have_run));

@@ -42,9 +42,9 @@ pub struct Lives {
     /// Whether all members have run since, but the replica is not yet in sync with them.
     #[serde(default)]
     is_unsynced: bool,
-    /// The members that have met this node and no longer know it, so they were rolled back.
+    /// When the replica was in sync after the last rollback.
     #[serde(default)]
-    forgotten_by: BTreeSet<NodeId>,
+    synced_at: Millis,
     /// Whether this node has not met all members since its first start. Its directory may be a copy
     /// from before that start, so it learns of a rollback only from other nodes.
     #[serde(default)]
@@ -132,17 +132,6 @@ impl Lives {
         self.seen.contains_key(&node)
     }
 
-    /// Notes that a member refuses this node as unknown.
-    pub(crate) fn note_unknown_to(&mut self, node: NodeId) {
-        if self.has_seen(node) && self.forgotten_by.insert(node) {
-            self.unkept = Unkept::Life;
-        }
-    }
-
-    pub(crate) fn is_forgotten_by(&self, node: NodeId) -> bool {
-        self.forgotten_by.contains(&node)
-    }
-
     /// Whether this process has met a life of another node. A rollback would have ended both.
     pub(crate) fn has_met(&self, life: u64) -> bool {
         self.met.contains(&life)
@@ -151,9 +140,6 @@ impl Lives {
     /// Notes the life of a node that was judged and connected.
     pub(crate) fn see(&mut self, node: NodeId, life: Life) {
         self.met.insert(life.id);
-        if self.forgotten_by.remove(&node) {
-            self.unkept = Unkept::Life;
-        }
         let seen = self.seen.entry(node).or_default();
         if (seen.boot, seen.id) != (life.boot, life.id) {
             self.earlier.insert(node, std::mem::replace(seen, life));
@@ -220,8 +206,13 @@ impl Lives {
         self.is_rolled_back || self.is_unsynced
     }
 
-    pub(crate) fn end_sync(&mut self) {
-        (self.is_unsynced, self.unkept) = (false, Unkept::Life);
+    pub(crate) fn end_sync(&mut self, now: Millis) {
+        (self.is_unsynced, self.synced_at, self.unkept) = (false, now, Unkept::Life);
+    }
+
+    /// Whether a directory was first used before the end of this node's last rollback.
+    pub(crate) fn precedes_rollback(&self, created: Millis) -> bool {
+        created < self.synced_at
     }
 
     pub(crate) fn is_new(&self) -> bool {

@@ -260,6 +260,9 @@ impl Coordinator {
                     matches!(&flight.machine, Machine::Write(it) if it.is_superseded());
                 if outcome.status == Status::Ok && reports(is_superseded) {
                     outcome.message = SUPERSEDED.to_owned();
+                } else if let (Status::NotReady, Some(it)) = (outcome.status, &cx.replica.unsynced)
+                {
+                    outcome.message = it.explain();
                 }
                 self.answer_or_retry(number, outcome, cx);
             }

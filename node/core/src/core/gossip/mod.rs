@@ -11,6 +11,7 @@ mod polls;
 mod spreading;
 mod topology_store;
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -67,6 +68,8 @@ pub(crate) struct Gossip {
     /// This node must stop, because of its data directory.
     is_disowned: bool,
     pub(crate) lives: Lives,
+    /// The directories of the callers that a rollback has left out.
+    left_out: BTreeSet<DataId>,
     /// The last two marks of the clock's reserve, the older one first. Peers hear the older one:
     /// both slots of the clock file have reached it, so a damaged slot cannot take it back.
     marks: (Millis, Millis),
@@ -101,6 +104,7 @@ impl Gossip {
             undecoded: None,
             removal: None,
             is_disowned: false,
+            left_out: BTreeSet::new(),
             lives,
             marks: (life.mark, life.mark),
             warn_at: Tick(0) + WARN_AFTER,

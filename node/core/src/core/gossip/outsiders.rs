@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use dunlin_membership::{follows_imposition, is_void};
+use dunlin_protocol::message::Origin;
 use dunlin_protocol::phrase::{REMOVED, STOP_NODE, STRANGERS};
 use dunlin_protocol::{Canary, Epoch, Extended, NodeId, NodeList, Status, Tick, Topology};
 
@@ -111,6 +112,18 @@ impl Gossip {
             None if node < topology.next_node && was_member => Membership::Left,
             None => Membership::Unknown,
         }
+    }
+
+    /// Returns the reason if the topology of an unknown caller must not replace this node's. After a
+    /// rollback this node has met all members, so an unknown one from before then was left out.
+    pub(crate) fn refuse_stranger(&mut self, origin: Origin) -> Option<&'static str> {
+        if self.lives.is_unsynced() {
+            return Some("the cluster is resuming after a rollback");
+        }
+        self.lives.precedes_rollback(origin.created).then(|| {
+            self.left_out.insert(origin.data);
+            "its data directory is from before a rollback that has left it out, so stop it"
+        })
     }
 
     /// Returns the last epoch in which this node has lost replicas.

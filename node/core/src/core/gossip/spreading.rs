@@ -164,6 +164,10 @@ impl Gossip {
                 if version < whole.extension.version {
                     return refuse("this client is older than the cluster: upgrade it".into());
                 }
+                let mut members = whole.topology.members.iter();
+                if let Some(it) = members.find(|it| self.left_out.contains(&it.data)) {
+                    return refuse(format!("a rollback has left node {} out: stop it", it.id));
+                }
                 // A majority of its own keepers has every topology that follows this node's. Any
                 // other one is from before a rollback.
                 if !own.keepers.has_quorum(|it| peers.is_alive(it)) {

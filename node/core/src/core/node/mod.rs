@@ -431,7 +431,7 @@ impl Node {
         self.with_machines(judging, out, Machines::handle_timeout);
         if self.next_round() <= now.tick {
             self.shedding.handle_round(now.tick);
-            self.review_rollback(now.tick);
+            self.review_rollback(judging);
             self.send_notice(judging, out);
             self.with_machines(judging, out, Machines::handle_round);
             self.heal(judging, out);

@@ -73,7 +73,7 @@ impl Node {
                 let is_rolled_back = notice.is_rolled_back;
                 self.peers.note(from, notice, now.tick);
                 if is_rolled_back {
-                    self.review_rollback(now.tick);
+                    self.review_rollback(judging);
                 }
                 Some((asker, PeerReplyBody::Pong))
             }

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use dunlin_protocol::message::{RecoveryStatus, Unit};
+use dunlin_protocol::message::{Hello, RecoveryStatus, Unit};
 use dunlin_protocol::{Key, NodeId, Tick};
 
 use super::Node;
@@ -24,23 +24,17 @@ impl Node {
     }
 
     /// Returns the topology for a member that does not know this node. It is empty if this node is
-    /// new, and may have only a part of the topology, or if a rollback may have left this node out.
-    /// `is_alone` says that the member [cannot have continued](Self::is_alone_since_rollback).
-    pub fn offer(&mut self, to: NodeId, is_alone: bool) -> Bytes {
-        self.gossip.lives.note_unknown_to(to);
-        let (lives, members) = (&self.gossip.lives, &self.placement().topology().members);
-        if lives.is_rolled_back() && !is_alone
-            || members.iter().any(|it| lives.is_forgotten_by(it.id))
-        {
+    /// new, and may have only a part of the topology, or if the member knew it before a rollback.
+    pub fn offer(&self, to: NodeId) -> Bytes {
+        if self.gossip.lives.has_seen(to) {
             return Bytes::new();
         }
         self.gossip.topologies.for_peer()
     }
 
-    /// Whether this node has met no member since a rollback, so that all still wait for it.
-    pub fn is_alone_since_rollback(&self) -> bool {
-        let (lives, members) = (&self.gossip.lives, &self.placement().topology().members);
-        lives.is_rolled_back() && !members.iter().any(|it| lives.has_seen(it.id))
+    /// Returns the reason if a caller that this node does not know must not offer its topology.
+    pub fn refuse_stranger(&mut self, hello: &Hello) -> Option<&'static str> {
+        self.gossip.refuse_stranger(hello.origin()?)
     }
 
     /// Explains the strangers that have called for longer than a new member would.

@@ -63,7 +63,7 @@ impl Node {
                 .or_else(|| self.old_name(&request))
                 .or_else(|| self.missing_right(rights, &request))
                 .or_else(|| self.unknown_rules(version, &request))
-                .or_else(|| self.early_write(&request, now.tick))
+                .or_else(|| self.early_write(&request, now))
         };
         if let Some((status, why)) = refusal {
             if let Some(kind) = RequestKind::of(&request, self.gossip.placement().topology()) {

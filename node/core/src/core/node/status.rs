@@ -204,7 +204,7 @@ impl Node {
     }
 
     /// Notes which members this node still awaits after a rollback, and ends its replica's wait.
-    pub(super) fn review_rollback(&mut self, now: Tick) {
+    pub(super) fn review_rollback(&mut self, now: Now) {
         self.machines.jobs.topology.unmet = self.gossip.unmet_since_rollback(&self.peers);
         let lives = &self.gossip.lives;
         if !lives.is_unsynced() {
@@ -214,11 +214,11 @@ impl Node {
         if lives.is_rolled_back() {
             return;
         }
-        unsynced.met_at.get_or_insert(now);
+        unsynced.met_at.get_or_insert(now.tick);
         // Version 1 has no catch-up.
         if unsynced.is_over || !repairs(self.gossip.placement()) {
             self.replica.unsynced = None;
-            self.gossip.lives.end_sync();
+            self.gossip.lives.end_sync(now.wall);
         }
     }
 
@@ -228,7 +228,7 @@ impl Node {
     pub(super) fn early_write(
         &mut self,
         request: &ClientRequest,
-        now: Tick,
+        now: Now,
     ) -> Option<(Status, String)> {
         if !self.gossip.lives.is_rolled_back() || request.needs()?.1 != Right::Write {
             return None;

@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use dunlin_protocol::message::Unit;
+use dunlin_protocol::phrase::AWAITS_SYNC;
 use dunlin_protocol::system::{INVITATIONS, ISSUER};
 use dunlin_protocol::{Key, KeyspaceId, NodeId, NodeList, Tick};
 
@@ -37,12 +38,11 @@ impl Unsynced {
     }
 
     pub(crate) fn explain(&self) -> String {
-        let wait = "after a rollback, its replicas take plain writes only once they are in sync";
         if self.awaited.is_empty() {
-            return wait.to_owned();
+            return format!("{AWAITS_SYNC} the other replicas");
         }
         format!(
-            "{wait} with {}: `dunlin repair` shows the progress. Start what is down, or remove it with `dunlin recover`",
+            "{AWAITS_SYNC} {}: `dunlin repair` shows the progress. Start what is down, or remove it with `dunlin recover`",
             NodeList(&self.awaited)
         )
     }

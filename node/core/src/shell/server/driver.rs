@@ -236,12 +236,12 @@ impl Receiver for Driver {
         self.node.borrow().membership(node)
     }
 
-    fn offer(&self, to: NodeId, is_alone: bool) -> Bytes {
-        self.node.borrow_mut().offer(to, is_alone)
+    fn offer(&self, to: NodeId) -> Bytes {
+        self.node.borrow().offer(to)
     }
 
-    fn is_alone_since_rollback(&self) -> bool {
-        self.node.borrow().is_alone_since_rollback()
+    fn refuse_stranger(&self, hello: &Hello) -> Option<&'static str> {
+        self.node.borrow_mut().refuse_stranger(hello)
     }
 
     fn judge(&self, node: NodeId, life: &Life) -> Result<(), String> {

@@ -26,12 +26,12 @@ pub trait Receiver {
     /// has certified them.
     fn membership(&self, node: NodeId) -> Membership;
     /// Returns the topology for a member that does not know this node, or nothing.
-    fn offer(&self, _to: NodeId, _is_alone: bool) -> Bytes {
+    fn offer(&self, _to: NodeId) -> Bytes {
         Bytes::new()
     }
-    /// Whether this node has met no member since a rollback.
-    fn is_alone_since_rollback(&self) -> bool {
-        false
+    /// Returns the reason if a caller that this node does not know must not offer its topology.
+    fn refuse_stranger(&self, _hello: &Hello) -> Option<&'static str> {
+        None
     }
     /// Returns the reason if a peer runs on an old copy of its data directory and must be refused.
     fn judge(&self, node: NodeId, life: &Life) -> Result<(), String>;

@@ -4,7 +4,6 @@ use std::net::SocketAddr;
 use std::rc::Rc;
 use std::time::Duration;
 
-use dunlin_protocol::phrase::AWAITS_COPIES;
 use dunlin_protocol::{Canary, NodeId, Status};
 use quinn::{ClientConfig, Connection};
 use tokio::sync::Notify;
@@ -94,14 +93,11 @@ async fn keep_dialling(
             Ok(connection) => {
                 let introduced = introduce(&shared, node, &connection).await;
                 offering.try_join_next();
-                if let Err(HandshakeError::Refused(Status::Unauthenticated, why)) = &introduced
+                if let Err(HandshakeError::Refused(Status::Unauthenticated, _)) = introduced
                     && offering.is_empty()
                 {
-                    let (to, is_alone) = (
-                        (node, connection.remote_address()),
-                        why.contains(AWAITS_COPIES),
-                    );
-                    offering.spawn_local(offer_topology(shared.clone(), to, is_alone, attempt));
+                    let target = connection.remote_address();
+                    offering.spawn_local(offer_topology(shared.clone(), node, target, attempt));
                 }
                 introduced
             }
@@ -134,15 +130,8 @@ async fn keep_dialling(
 }
 
 /// Connects as a client to a member that refuses this node as a peer, and offers the topology.
-async fn offer_topology(
-    shared: Rc<Shared>,
-    (node, target): (NodeId, SocketAddr),
-    is_alone: bool,
-    time: Duration,
-) {
-    let has_none = shared
-        .receiver()
-        .is_none_or(|it| it.offer(node, is_alone).is_empty());
+async fn offer_topology(shared: Rc<Shared>, node: NodeId, target: SocketAddr, time: Duration) {
+    let has_none = shared.receiver().is_none_or(|it| it.offer(node).is_empty());
     let canaries = [Canary::NoTopologyIsOffered, Canary::RecoverEvictsStrangers];
     if has_none || canaries.into_iter().any(Canary::is_planted) {
         return;
@@ -151,7 +140,7 @@ async fn offer_topology(
         let config = client_config(&shared.tls.borrow(), &shared.settings);
         let config = config.map_err(HandshakeError::Socket)?;
         let connection = connect_at(&shared, config, node, target, time).await?;
-        let offered = timeout(OFFER_TIMEOUT, offer(&shared, node, is_alone, &connection)).await;
+        let offered = timeout(OFFER_TIMEOUT, offer(&shared, node, &connection)).await;
         close(&connection, Status::Ok, "the topology was offered");
         offered.unwrap_or(Err(HandshakeError::Timeout))
     };

@@ -4,7 +4,7 @@ use std::cell::Cell;
 use std::rc::Rc;
 
 use dunlin_protocol::message::{ClientRequest, Hello, Life, Welcome};
-use dunlin_protocol::phrase::{AWAITS_COPIES, REMOVED};
+use dunlin_protocol::phrase::REMOVED;
 use dunlin_protocol::{NodeId, Outgoing, Status, Version};
 use quinn::{Connection, RecvStream, SendStream};
 use tokio::time::timeout;
@@ -114,11 +114,15 @@ async fn accept_lane(
         }
         Membership::Unknown => {
             shared.deliver(Input::Stranger { node });
-            let mut sentence = format!("node {node} is not a member of this cluster");
-            if (shared.receiver()).is_some_and(|it| it.is_alone_since_rollback()) {
-                sentence += &format!(", and {AWAITS_COPIES} all members");
-            }
-            return Err(HandshakeError::Refuse(Status::Unauthenticated, sentence));
+            let sentence = format!("node {node} is not a member of this cluster");
+            // Callers offer their topology only after `Unauthenticated`.
+            let why = shared.receiver().and_then(|it| it.refuse_stranger(&hello));
+            return Err(match why {
+                Some(why) => {
+                    HandshakeError::Refuse(Status::PreconditionFailed, format!("{sentence}: {why}"))
+                }
+                None => HandshakeError::Refuse(Status::Unauthenticated, sentence),
+            });
         }
     }
     let mut out = Outgoing::default();
@@ -179,7 +183,6 @@ async fn greet(
 pub(super) async fn offer(
     shared: &Shared,
     node: NodeId,
-    is_alone: bool,
     connection: &Connection,
 ) -> Result<(), HandshakeError> {
     let lane = open_lane(shared, node, connection).await?;
@@ -187,7 +190,7 @@ pub(super) async fn offer(
     let newer = shared.receiver().filter(|it| it.epoch() > welcome.epoch);
     if let Some(receiver) = newer.filter(|_| welcome.version >= Version::LEARN_TOPOLOGY) {
         let mut out = Outgoing::default();
-        ClientRequest::LearnTopology(receiver.offer(node, is_alone)).write(&mut out, 1)?;
+        ClientRequest::LearnTopology(receiver.offer(node)).write(&mut out, 1)?;
         send.write_all(&out.to_vec()).await?;
         // The next dial shows whether the member has adopted it.
         frames.next(welcome.version).await?;
