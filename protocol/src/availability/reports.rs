@@ -28,6 +28,8 @@ pub struct Report {
     has_full_disk: bool,
     /// Whether clients' writes wait there after a rollback.
     pub(super) awaits_copies: bool,
+    /// Whether it also refuses plain writes as a replica.
+    awaits_sync: bool,
     pub(super) decides_serial: bool,
     /// The nodes that it reaches, including itself.
     pub(super) reaches: BTreeSet<NodeId>,
@@ -66,6 +68,7 @@ impl Report {
             has_hung_disk: reason.starts_with(Self::DISK_HANGS),
             has_full_disk: health == Health::Full || reason.starts_with(Self::DISK_FULL),
             awaits_copies: crate::phrase::awaits_rollback(reason),
+            awaits_sync: reason.contains(crate::phrase::AWAITS_SYNC),
             decides_serial: !reason.starts_with(Self::REGIONAL_CLOCK),
             reaches,
         }
@@ -139,6 +142,7 @@ impl Reports {
     pub(super) fn usable(&self, by: &Report, list: &PreferenceList, access: Access) -> ReplicaSet {
         let serves = |node| match (access, self.all.get(node)) {
             (Access::Write | Access::CertainWrite, _) if by.awaits_copies => false,
+            (Access::Write | Access::CertainWrite, Some(own)) if own.awaits_sync => false,
             (Access::Read, _) | (Access::Write, None) => true,
             (Access::Write, Some(own)) => own.takes_writes(),
             (Access::CertainWrite, own) => own.is_some_and(Report::is_healthy),

@@ -72,6 +72,8 @@ fn a_node_that_no_other_copy_lists_never_replaces_their_topology() {
             [1, joiner].into_iter().for_each(|node| net.restart(node));
             net.sleep(12 * SECOND).await;
             if !is_twice {
+                let reason = stale.status_of(NodeId(1), SECOND).await?.reason;
+                assert!(reason.contains("rollback has left"), "{reason}");
                 // `recover` does this.
                 let relayed = stale.relay_topology(NodeId(joiner as u64), NodeId(1)).await;
                 let refusal = relayed.expect_err("refused").to_string();
@@ -176,6 +178,13 @@ fn plain_writes_wait_for_a_replica_that_stops_right_after_a_rollback() {
             let refused = client.put("key", 1).await.expect_err("it waits");
             assert!(refused.to_string().contains(AWAITS_SYNC), "{refused}");
             client.put("serial", 1).if_absent().await?;
+            // A new node must not take the place of the missing one.
+            net.add_node().await?;
+            net.sleep(20 * SECOND).await;
+            for n in 0..10 {
+                let put = client.put(format!("k{n}"), 1).timeout(SECOND);
+                assert!(put.await.is_err(), "k{n} waits");
+            }
             if returns {
                 net.restart(3);
             } else {
@@ -185,6 +194,7 @@ fn plain_writes_wait_for_a_replica_that_stops_right_after_a_rollback() {
             }
             net.sleep(8 * SECOND).await;
             client.put("key", 1).await?;
+            net.rebalanced().await;
             assert_eq!(reason(1).await?.reason, "");
             Ok(())
         });

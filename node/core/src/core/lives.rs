@@ -42,9 +42,9 @@ pub struct Lives {
     /// Whether all members have run since, but the replica is not yet in sync with them.
     #[serde(default)]
     is_unsynced: bool,
-    /// When the replica was in sync after the last rollback.
+    /// When the waits of the last rollback ended, or the first one while the second lasts.
     #[serde(default)]
-    synced_at: Millis,
+    resumed_at: Millis,
     /// Whether this node has not met all members since its first start. Its directory may be a copy
     /// from before that start, so it learns of a rollback only from other nodes.
     #[serde(default)]
@@ -207,12 +207,13 @@ impl Lives {
     }
 
     pub(crate) fn end_sync(&mut self, now: Millis) {
-        (self.is_unsynced, self.synced_at, self.unkept) = (false, now, Unkept::Life);
+        // The clock may have been wrong when the first wait ended.
+        (self.is_unsynced, self.resumed_at, self.unkept) = (false, now, Unkept::Life);
     }
 
     /// Whether a directory was first used before the end of this node's last rollback.
     pub(crate) fn precedes_rollback(&self, created: Millis) -> bool {
-        created < self.synced_at
+        created < self.resumed_at
     }
 
     pub(crate) fn is_new(&self) -> bool {
@@ -225,14 +226,16 @@ impl Lives {
     }
 
     /// Notes that all members have run since the rollback, or since the first start.
-    pub(crate) fn end_rollback(&mut self) {
+    pub(crate) fn end_rollback(&mut self, now: Millis) {
         // A new node can store that later, with its next marks.
         let unkept = if self.is_new {
             Unkept::Marks
         } else {
             Unkept::Life
         };
-        self.is_unsynced |= self.is_rolled_back;
+        if self.is_rolled_back {
+            (self.is_unsynced, self.resumed_at) = (true, now);
+        }
         (self.is_rolled_back, self.is_new, self.unkept) = (false, false, self.unkept.max(unkept));
     }
 

@@ -11,7 +11,7 @@ mod polls;
 mod spreading;
 mod topology_store;
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -69,7 +69,7 @@ pub(crate) struct Gossip {
     is_disowned: bool,
     pub(crate) lives: Lives,
     /// The directories of the callers that a rollback has left out.
-    left_out: BTreeSet<DataId>,
+    left_out: BTreeMap<DataId, NodeId>,
     /// The last two marks of the clock's reserve, the older one first. Peers hear the older one:
     /// both slots of the clock file have reached it, so a damaged slot cannot take it back.
     marks: (Millis, Millis),
@@ -104,7 +104,7 @@ impl Gossip {
             undecoded: None,
             removal: None,
             is_disowned: false,
-            left_out: BTreeSet::new(),
+            left_out: BTreeMap::new(),
             lives,
             marks: (life.mark, life.mark),
             warn_at: Tick(0) + WARN_AFTER,

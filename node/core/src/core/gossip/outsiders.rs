@@ -114,16 +114,24 @@ impl Gossip {
         }
     }
 
-    /// Returns the reason if the topology of an unknown caller must not replace this node's. After a
-    /// rollback this node has met all members, so an unknown one from before then was left out.
-    pub(crate) fn refuse_stranger(&mut self, origin: Origin) -> Option<&'static str> {
-        if self.lives.is_unsynced() {
-            return Some("the cluster is resuming after a rollback");
+    /// Returns the reason if the topology of an unknown caller must not replace this node's. After
+    /// a rollback this node has met all members, so an unknown one from before then was left out.
+    pub(crate) fn refuse_stranger(&mut self, node: NodeId, origin: Origin) -> Option<&'static str> {
+        if self.lives.precedes_rollback(origin.created) {
+            self.left_out.insert(origin.data, node);
+            return Some("a rollback has left it out, so stop it");
         }
-        self.lives.precedes_rollback(origin.created).then(|| {
-            self.left_out.insert(origin.data);
-            "its data directory is from before a rollback that has left it out, so stop it"
-        })
+        (self.lives.is_unsynced()).then_some("the cluster is resuming after a rollback")
+    }
+
+    /// Says what strangers mean, as far as this node knows.
+    pub(crate) fn explain_strangers(&self, nodes: &BTreeSet<NodeId>) -> String {
+        let is_left_out = |node| self.left_out.values().any(|it| it == node);
+        if !nodes.iter().all(is_left_out) {
+            return Strangers::explain(nodes);
+        }
+        let nodes = NodeList(nodes);
+        format!("{nodes}: {STRANGERS}. Stop every node that a rollback has left out")
     }
 
     /// Returns the last epoch in which this node has lost replicas.

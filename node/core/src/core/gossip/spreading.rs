@@ -38,7 +38,7 @@ impl Gossip {
 
     /// Returns the members whose copies may hold a later topology, because they have not run since
     /// a rollback, or because their topology has not arrived yet.
-    pub(crate) fn unmet_since_rollback(&mut self, peers: &Peers) -> BTreeSet<NodeId> {
+    pub(crate) fn unmet_since_rollback(&mut self, peers: &Peers, now: Now) -> BTreeSet<NodeId> {
         if self.lives.is_new() && peers.reports_rollback() {
             self.lives.begin_rollback();
         }
@@ -56,7 +56,7 @@ impl Gossip {
         let members = topology.members.iter().map(|it| it.id);
         let mut unmet = BTreeSet::from_iter(members.filter(is_unmet));
         if unmet.is_empty() {
-            self.lives.end_rollback();
+            self.lives.end_rollback(now.wall);
         } else if self.lives.is_new() {
             unmet.clear();
         }
@@ -165,7 +165,7 @@ impl Gossip {
                     return refuse("this client is older than the cluster: upgrade it".into());
                 }
                 let mut members = whole.topology.members.iter();
-                if let Some(it) = members.find(|it| self.left_out.contains(&it.data)) {
+                if let Some(it) = members.find(|it| self.left_out.contains_key(&it.data)) {
                     return refuse(format!("a rollback has left node {} out: stop it", it.id));
                 }
                 // A majority of its own keepers has every topology that follows this node's. Any

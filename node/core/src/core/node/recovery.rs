@@ -34,14 +34,14 @@ impl Node {
 
     /// Returns the reason if a caller that this node does not know must not offer its topology.
     pub fn refuse_stranger(&mut self, hello: &Hello) -> Option<&'static str> {
-        self.gossip.refuse_stranger(hello.origin()?)
+        self.gossip.refuse_stranger(hello.node?, hello.origin()?)
     }
 
     /// Explains the strangers that have called for longer than a new member would.
     pub(super) fn persistent_strangers(&self, now: Tick) -> Option<String> {
         let (strangers, topology) = (&self.machines.jobs.topology.strangers, self.placement());
         let nodes = strangers.since(Strangers::CALL_WITHIN, topology.topology(), now);
-        (!nodes.is_empty()).then(|| Strangers::explain(&nodes))
+        (!nodes.is_empty()).then(|| self.gossip.explain_strangers(&nodes))
     }
 
     pub(super) fn recovery_status(&self, after: Option<(Unit, Key)>, now: Tick) -> RecoveryStatus {

@@ -205,7 +205,7 @@ impl Node {
 
     /// Notes which members this node still awaits after a rollback, and ends its replica's wait.
     pub(super) fn review_rollback(&mut self, now: Now) {
-        self.machines.jobs.topology.unmet = self.gossip.unmet_since_rollback(&self.peers);
+        self.machines.jobs.topology.unmet = self.gossip.unmet_since_rollback(&self.peers, now);
         let lives = &self.gossip.lives;
         if !lives.is_unsynced() {
             return;

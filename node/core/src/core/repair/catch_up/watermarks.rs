@@ -158,14 +158,19 @@ impl CatchUp {
         (unsynced.is_over, self.is_urgent) = (true, true);
         for (unit, state) in &self.cursors.units {
             let replicas = cx.placement.replicas(unit.keyspace, unit.partition);
-            let old = replicas.map_or(&[][..], |it| &it.old);
-            let has_data = |node| old.iter().any(|it| it.node == node);
+            let has_data = |node| replicas.is_some_and(|it| !it.is_copying(node));
             let is_late = |time| unsynced.met_at.is_some() && time >= unsynced.met_at;
             let vouches = |peer: &Cursor| {
                 let since = unsynced.synced_peers.get(&peer.node);
                 has_data(peer.node) && since.is_some_and(|it| peer.covered > Some(*it))
             };
+            // `complete` stands still while Old has a replica that was given up.
+            let (unsettled, settled_upto) = &self.own;
+            let covers_all = state.peers.iter().all(|it| is_late(it.covered))
+                && is_late(*settled_upto)
+                && unsettled.under(*unit, &self.cursors.groups).is_empty();
             let is_synced = state.peers.is_empty()
+                || covers_all
                 || is_late(state.complete)
                 || state.peers.iter().any(vouches);
             unsynced.is_over &= is_synced;
