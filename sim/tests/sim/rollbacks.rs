@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use dunlin_client::{Client, Level, NodeId, Setting};
 use dunlin_node_core::admin::{Statuses, recovery};
+use dunlin_protocol::Replicas;
 use dunlin_protocol::phrase::{AWAITS_COPIES, AWAITS_SYNC};
 use dunlin_sim::{Cluster, Fault, Net, Result};
 
@@ -13,6 +14,8 @@ use crate::survivors::{assess, cluster, strand};
 
 const SECOND: Duration = Duration::from_secs(1);
 const SPARES: usize = 2;
+/// So many keys turn serial between the copies, and get a plain write after the rollback.
+const TURNING: usize = 30;
 
 #[test]
 fn a_node_that_joined_after_a_snapshot_does_not_undo_the_rollback() {
@@ -158,7 +161,12 @@ fn plain_writes_wait_for_a_replica_that_stops_right_after_a_rollback() {
     for returns in [true, false] {
         cluster().run(async move |net| {
             let client = net.client().await?;
-            let copies = Vec::from([1, 2, 3].map(|node| (node, net.files(node))));
+            let mut copies = Vec::from([1, 2].map(|node| (node, net.files(node))));
+            for n in 0..TURNING {
+                client.put(format!("k{n}"), 0).if_absent().await?;
+            }
+            net.sleep(SECOND).await;
+            copies.push((3, net.files(3)));
             roll_back(&net, copies).await;
             (1..=2).for_each(|node| net.restart(node));
             net.sleep(8 * SECOND).await;
@@ -173,6 +181,7 @@ fn plain_writes_wait_for_a_replica_that_stops_right_after_a_rollback() {
             net.sleep(SECOND).await;
             (1..=2).for_each(|node| net.restart(node));
             net.sleep(8 * SECOND).await;
+            let client = net.client_with(|it| it.contact_points.truncate(1)).await?;
             let why = reason(1).await?.reason;
             assert!(why.contains("in sync with node 3"), "{why}");
             let refused = client.put("key", 1).await.expect_err("it waits");
@@ -199,6 +208,43 @@ fn plain_writes_wait_for_a_replica_that_stops_right_after_a_rollback() {
             Ok(())
         });
     }
+}
+
+#[test]
+fn writes_resume_after_a_rollback_into_a_rebalancing() {
+    cluster().seeds(0..3).run(async |net| {
+        let client = net.client().await?;
+        let joiner = net.add_node().await?;
+        let is_moving = |it: &Replicas| it.new.is_some();
+        while !(client.refresh_topology().await?.assignments[0]
+            .partitions
+            .iter())
+        .any(is_moving)
+        {
+            net.sleep(SECOND / 100).await;
+        }
+        // The rebalancing cannot finish without it.
+        net.crash(joiner);
+        net.sleep(5 * SECOND).await;
+        let mut copies = Vec::from([1, 2, joiner].map(|node| (node, net.files(node))));
+        for n in 0..TURNING {
+            client.put(format!("k{n}"), 0).if_absent().await?;
+        }
+        net.sleep(SECOND).await;
+        copies.push((3, net.files(3)));
+        roll_back(&net, copies).await;
+        net.healed().await;
+        net.sleep(15 * SECOND).await;
+        for n in 0..TURNING {
+            client.put(format!("k{n}"), 1).await?;
+        }
+        net.rebalanced().await;
+        for n in 0..TURNING {
+            let read = client.get(format!("k{n}")).consistency(Level::All);
+            assert_eq!(read.number().await?, Some(1));
+        }
+        Ok(())
+    });
 }
 
 #[test]
@@ -438,6 +484,12 @@ async fn copy_during_changes(net: &Net, client: &Client) -> Result<Vec<(usize, F
                 let replicas = [Setting::Replicas(2 + below(net, 2) as u8)];
                 client.alter_keyspace("default", &replicas).await?;
             }
+            3 => {
+                for _ in 0..TURNING / 2 {
+                    let put = client.put(format!("t{}", below(net, TURNING)), 0);
+                    put.if_present().await?;
+                }
+            }
             _ => {
                 let node = left[below(net, left.len())];
                 net.note(format!("an operator copies node {node}"));
@@ -478,6 +530,9 @@ fn roll_back_at_random(nodes: usize) {
         for n in 0..EARLY_WRITES {
             write(&client, n).await?;
         }
+        for n in 0..TURNING {
+            client.put(format!("t{n}"), 0).await?;
+        }
         let copies = copy_during_changes(&net, &client).await?;
         let mut down = Vec::from_iter(copies.iter().map(|(node, _)| *node));
         roll_back(&net, copies).await;
@@ -496,6 +551,15 @@ fn roll_back_at_random(nodes: usize) {
                 Ok::<_, dunlin_sim::Error>(acknowledged)
             }
         });
+        let overwriters = net.spawn_each(TURNING, |n| {
+            let (net, client) = (net.clone(), client.clone());
+            async move {
+                while (client.put(format!("t{n}"), 1).timeout(SECOND).await).is_err() {
+                    pause(&net, 200).await;
+                }
+                Ok::<_, dunlin_sim::Error>(())
+            }
+        });
         while !down.is_empty() {
             let node = down.swap_remove(below(&net, down.len()));
             net.restart(node);
@@ -509,6 +573,7 @@ fn roll_back_at_random(nodes: usize) {
         net.sleep(15 * SECOND).await;
         net.rebalanced().await;
         is_over.set(true);
+        overwriters.join().await?;
 
         let acknowledged = writer.join().await?.concat();
         assert!(acknowledged.len() as i64 > EARLY_WRITES, "writes resume");
@@ -516,6 +581,10 @@ fn roll_back_at_random(nodes: usize) {
         client.create_keyspace("fresh", &[]).await?;
         for n in acknowledged {
             assert_eq!(client.get(format!("k{n}")).number().await?, Some(n));
+        }
+        for n in 0..TURNING {
+            let read = client.get(format!("t{n}")).consistency(Level::All);
+            assert_eq!(read.number().await?, Some(1), "t{n}");
         }
         Ok(())
     });

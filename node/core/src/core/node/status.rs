@@ -271,7 +271,15 @@ impl Node {
     /// Returns the node's worst problem with an explanation, or [`Health::Ready`].
     pub(super) fn health(&self, now: Now) -> (Health, String) {
         let (health, reason) = self.own_health(now);
-        let unsynced = || Some(self.replica.unsynced.as_ref()?.explain());
+        let unsynced = || {
+            Some(
+                self.replica
+                    .unsynced
+                    .as_ref()
+                    .filter(|it| !it.is_open)?
+                    .explain(),
+            )
+        };
         match (self.machines.jobs.topology.awaited_copies()).or_else(unsynced) {
             Some(wait) if reason.is_empty() => (health, wait),
             Some(wait) => (health, format!("{reason}. Besides, {wait}")),

@@ -21,6 +21,8 @@ pub(crate) struct Unsynced {
     pub(crate) synced_peers: BTreeMap<NodeId, Tick>,
     /// The lead units that take plain writes.
     pub(crate) open: BTreeSet<Unit>,
+    /// Whether these are all its units.
+    pub(crate) is_open: bool,
     /// The peers that the other units wait for.
     pub(crate) awaited: BTreeSet<NodeId>,
     /// Whether all units are in sync.

@@ -184,10 +184,6 @@ impl Reconfigurer {
     /// The partitions that a majority of the new replicas has copied, and every one that takes
     /// writes or holds nothing yet.
     fn finished(&mut self, cx: &Context<'_>) -> Vec<Moving> {
-        // New replicas would take the plain writes that the old ones refuse after a rollback.
-        if cx.replica.unsynced.is_some() {
-            return Vec::new();
-        }
         let topology = cx.placement.topology();
         let replicas = |moving: &Moving| {
             let assignment = topology.assignments.get(usize::from(moving.assignment))?;

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use dunlin_protocol::message::{Cut, PageEntry, PeerRequest, ReplicaPage, ReplicaScan, Unit};
 use dunlin_protocol::register::Want;
-use dunlin_protocol::{Canary, Epoch, Key, Mark, Millis, NodeId, Tick, Version};
+use dunlin_protocol::{Canary, Epoch, Key, Mark, Millis, NodeId, Replicas, Tick, Version};
 
 use super::cursors::Cover;
 use super::keys::{OpenKey, UnitKey};
@@ -148,7 +148,9 @@ impl CatchUp {
             .placement
             .topology()
             .replicas(unit.keyspace, unit.partition);
-        let is_moving = replicas.is_some_and(|replicas| replicas.new.is_some());
+        // After a rollback, an old replica cannot wait for the end of a rebalancing.
+        let may_wait = |it: &Replicas| cx.replica.unsynced.is_none() || it.is_copying(cx.me);
+        let is_moving = replicas.is_some_and(|it| it.new.is_some() && may_wait(it));
         let limit = LONG_AFTER + self.slack();
         let is_young = |at: Option<Tick>| at.is_some_and(|at| now.since(at) < limit);
         let is_fresh = is_young(self.watermarks(unit).and_then(|(fresh, _)| fresh));

@@ -182,6 +182,7 @@ impl CatchUp {
                 unsynced.awaited.extend(awaited.map(|it| it.node));
             }
         }
+        unsynced.is_open = unsynced.open.len() == self.cursors.units.len();
     }
 
     /// Returns the watermarks `fresh` and `complete` of a unit, if this node has it.
