@@ -25,8 +25,13 @@ impl Case<'_> {
         let writes = || self.key.ops.iter().filter(|it| it.written().is_some());
         for earlier in writes() {
             let sightings = self.sightings(earlier);
-            // A rollback between two copies undoes the first, and the second applies it anew.
-            let ended = if self.was_rolled_back(earlier, earlier.returned) {
+            // A rollback or a loss between two copies undoes the first. The second applies it anew.
+            let is_lost = self.key.losses.iter().any(|it| {
+                it.has_quorum
+                    && it.fresh < earlier.acknowledged_at()
+                    && (earlier.invoked..earlier.returned).contains(&it.time.start)
+            });
+            let ended = if is_lost || self.was_rolled_back(earlier, earlier.returned) {
                 earlier.returned
             } else {
                 earlier.acknowledged_at()
