@@ -187,8 +187,10 @@ fn plain_writes_wait_for_a_replica_that_stops_right_after_a_rollback() {
             let refused = client.put("key", 1).await.expect_err("it waits");
             assert!(refused.to_string().contains(AWAITS_SYNC), "{refused}");
             client.put("serial", 1).if_absent().await?;
-            // A new node must not take the place of the missing one.
-            net.add_node().await?;
+            // New nodes must not take the place of those that wait.
+            for _ in 0..SPARES {
+                net.add_node().await?;
+            }
             net.sleep(20 * SECOND).await;
             for n in 0..10 {
                 let put = client.put(format!("k{n}"), 1).timeout(SECOND);

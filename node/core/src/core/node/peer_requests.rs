@@ -118,6 +118,10 @@ impl Node {
                     let message = "this node does not know of a bootstrapped cluster yet";
                     return self.reply_peer(now, to, refuse(Status::NotReady, message), out);
                 }
+                if self.replica.withhold_copy(from, &mut request, &placement) {
+                    let message = "the replica is not in sync yet after a rollback";
+                    return self.reply_peer(now, to, refuse(Status::NotReady, message), out);
+                }
                 if let PeerRequest::Repair(RepairRequest::Roots(asked)) = &request {
                     self.peers.set_behind(from, asked.is_behind);
                     if let Some(unsynced) = &mut self.replica.unsynced {

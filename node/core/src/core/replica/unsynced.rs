@@ -5,10 +5,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use dunlin_protocol::message::Unit;
+use dunlin_membership::Placement;
+use dunlin_protocol::message::{PeerRequest, RepairRequest, Unit};
 use dunlin_protocol::phrase::AWAITS_SYNC;
 use dunlin_protocol::system::{INVITATIONS, ISSUER};
-use dunlin_protocol::{Key, KeyspaceId, NodeId, NodeList, Tick};
+use dunlin_protocol::{Key, KeyspaceId, NodeId, NodeList, PartitionId, Tick};
 
 use super::Replica;
 
@@ -60,10 +61,51 @@ impl Replica {
     /// Whether a plain write of a key must be refused.
     #[inline]
     pub(super) fn is_unsynced(&self, unit: Unit, key: &Key) -> bool {
+        self.is_closed(unit) && !is_written_early(unit.keyspace, key)
+    }
+
+    #[inline]
+    fn is_closed(&self, unit: Unit) -> bool {
         self.unsynced.as_ref().is_some_and(|unsynced| {
             let lead = self.inventory.groups.lead_unit(unit);
-            let is_open = lead.is_some_and(|it| unsynced.open.contains(&it));
-            !is_open && !unit.keyspace.is_chunks() && !is_written_early(unit.keyspace, key)
+            !lead.is_some_and(|it| unsynced.open.contains(&it)) && !unit.keyspace.is_chunks()
         })
+    }
+
+    /// Keeps a new replica from copying a unit that is not in sync, since it would then take the
+    /// writes that this one refuses. Returns `true` if the whole request must be refused.
+    pub(crate) fn withhold_copy(
+        &self,
+        from: NodeId,
+        request: &mut PeerRequest,
+        placement: &Placement,
+    ) -> bool {
+        if self.unsynced.is_none() {
+            return false;
+        }
+        let is_closed = |keyspace, partition| {
+            self.is_closed(Unit {
+                keyspace,
+                partition,
+            })
+        };
+        match request {
+            PeerRequest::Scan(scan) => {
+                (scan.first.0..=scan.last.0)
+                    .map(PartitionId)
+                    .any(|partition| {
+                        let replicas = placement.replicas(scan.keyspace, partition);
+                        replicas.is_some_and(|it| it.is_copying(from))
+                            && is_closed(scan.keyspace, partition)
+                    })
+            }
+            PeerRequest::FindEmpty(asked) | PeerRequest::Repair(RepairRequest::Occupied(asked)) => {
+                asked
+                    .partitions
+                    .retain(|it| !is_closed(asked.keyspace, it.0));
+                false
+            }
+            _ => false,
+        }
     }
 }

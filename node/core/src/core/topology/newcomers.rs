@@ -15,8 +15,7 @@ impl Reconfigurer {
     /// Lets the new members settle that take writes, unless others may follow in a moment. The
     /// first working keeper does this. If it does not get it done, the next one tries it later.
     pub(super) fn settle_newcomers(&mut self, cx: &mut JobContext<'_, '_>) {
-        // After a rollback, they would take the plain writes that the other replicas refuse.
-        if !matches!(self.step, Step::Idle) || cx.replica.unsynced.is_some() {
+        if !matches!(self.step, Step::Idle) {
             return;
         }
         let topology = cx.placement.topology();

@@ -30,8 +30,6 @@ impl CatchUp {
             let Some((replicas, state)) = replicas.zip(self.cursors.units.get_mut(&unit)) else {
                 continue;
             };
-            // After a rollback, new replicas must not take the writes that this one refuses.
-            is_covered &= (cx.replica.unsynced.as_ref()).is_none_or(|it| it.open.contains(&unit));
             let stays = |node| replicas.target().iter().any(|it| it.node == node);
             // A replica that stays usually has its cursors, so it does this at no cost.
             let is_left_to_others = replicas.is_copying(cx.me)
