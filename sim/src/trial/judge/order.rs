@@ -29,7 +29,9 @@ impl Case<'_> {
             let is_lost = self.key.losses.iter().any(|it| {
                 it.has_quorum
                     && it.fresh < earlier.acknowledged_at()
-                    && (earlier.invoked..earlier.returned).contains(&it.time.start)
+                    && (earlier.acknowledged_at()..earlier.returned).contains(&it.time.start)
+                    // No record that has applied the write is older than its id.
+                    && it.kept.iter().all(|version| *version < earlier.op_id)
             });
             let ended = if is_lost || self.was_rolled_back(earlier, earlier.returned) {
                 earlier.returned

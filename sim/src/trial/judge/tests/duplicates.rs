@@ -93,18 +93,24 @@ fn a_late_copy_must_not_follow_a_later_write() {
 }
 
 #[test]
-fn a_copy_is_applied_anew_only_after_a_loss_that_may_include_the_first() {
-    for (has_quorum, fresh, is_legal) in [(true, 0, true), (true, 3, false), (false, 0, false)] {
+fn a_copy_is_applied_anew_only_after_a_loss_of_the_first() {
+    for (has_quorum, fresh, kept, is_legal) in [
+        (true, 0, 0, true),
+        (true, 0, 4, false),
+        (true, 3, 0, false),
+        (false, 0, 0, false),
+    ] {
         let mut copied = put(1, Level::Serial);
         (copied.first_success, copied.returned) = (Some(at(2)), at(22));
-        copied.outcome.version = version(21);
+        (copied.op_id, copied.outcome.version) = (version(1), version(21));
         let mut facts = facts(vec![copied, put(4, Level::Serial)]);
         let mut loss = super::loss(has_quorum, fresh);
         loss.regions.insert("eu".to_owned());
+        loss.kept.push(version(kept));
         facts.keys[0].losses.push(loss);
         let found = Findings::of(&facts).violations;
         let is_caught = found.iter().any(|it| LaterWins.is_broken_in(&it.what));
-        assert_eq!(is_caught, !is_legal, "{has_quorum} {fresh}");
+        assert_eq!(is_caught, !is_legal, "{has_quorum} {fresh} {kept}");
     }
 }
 
