@@ -9,7 +9,7 @@ use dunlin_protocol::message::{PageEntry, RegionChange, ReplicaPage, Unit};
 use dunlin_protocol::register::{RecordView, View};
 use dunlin_protocol::{
     ChunkKey, Condition, Consistency, Content, Epoch, Key, Keyspace, Level, Manifest, Millis,
-    PartitionId, RecordHead, Stamp, Topology,
+    PartitionId, RecordHead, Stamp, Times, Topology,
 };
 
 use super::AdminError;
@@ -228,6 +228,7 @@ impl LostWrites<'_> {
             } else {
                 scan.last = PartitionId((topology.partitioning.count() - 1) as u16);
                 scan.after.clone_from(&after);
+                scan.want.lineage = true;
             }
         });
         read.await
@@ -258,10 +259,16 @@ impl LostWrites<'_> {
         })?;
         let failover = self.of.topology.unexported_of(self.keyspace.id);
         let now = self.client.cluster_time().unwrap_or_default();
+        // Only a proposer gives a version the origin of a node.
+        let is_decided = self
+            .of
+            .topology
+            .member(NodeId(current.0.origin()))
+            .is_some();
         Ok(lost(
             &key,
             &views,
-            current,
+            (current.0, current.1, is_decided),
             failover.map_or(Millis::NONE, |it| it.at),
             now,
         ))
@@ -288,12 +295,12 @@ fn latest(views: &[View]) -> Vec<&RecordView> {
     records
 }
 
-/// Returns those of the [`latest`] records that the cluster lacks. The pair is the cluster's
-/// version, and whether it has a value.
+/// Returns those of the [`latest`] records that the cluster lacks. The triple is the cluster's
+/// version, whether it has a value, and whether that version is serial.
 fn lost(
     key: &Key,
     views: &[View],
-    (current, is_live): (Stamp, bool),
+    (current, is_live, is_decided): (Stamp, bool, bool),
     failed_at: Millis,
     now: Millis,
 ) -> Vec<LostWrite> {
@@ -301,12 +308,18 @@ fn lost(
     records.dedup_by_key(|it| it.head.version);
     let known = records.iter().rposition(|it| it.head.version == current);
     // The cluster may have had the write, deleted it, and collected the tombstone.
-    let may_be_collected =
-        current.is_zero() && now.since(failed_at) > dunlin_protocol::Times::default().grace / 2;
+    let times = Times::default();
+    let may_be_collected = current.is_zero() && now.since(failed_at) > times.grace / 2;
     let is_unclear = records.len() > 1 || current.wall() >= failed_at || may_be_collected;
     let is_serial = views.iter().any(View::is_serial);
+    // A version can be as old as its operation's id, so it may still be from after the failover.
+    // Between plain writes, the higher stamp wins anyway.
+    let may_be_later = (is_serial || is_decided)
+        && !current.is_zero()
+        && current.wall() + times.op_lifetime + times.max_clock_skew >= failed_at;
     let write = |it: &&RecordView| {
-        let needs_review = is_unclear || current > it.head.version;
+        let follows = it.lineage.iter().flatten().any(|it| it.stamp == current);
+        let needs_review = is_unclear || current > it.head.version || may_be_later && !follows;
         // If both sides have deleted a serial key, two transactions may have consumed it.
         let has_effect = is_live || it.head.is_live(now) || is_serial && needs_review;
         let matters = !it.head.version.is_zero() && has_effect;
@@ -331,4 +344,46 @@ fn lost(
         .iter()
         .filter_map(write)
         .collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use dunlin_protocol::{Ancestor, Record};
+
+    use super::*;
+
+    #[test]
+    fn a_recent_version_is_replaced_only_by_a_write_that_has_seen_it() {
+        let (key, failed_at) = (Key::new("k").expect("short"), Millis(1_000_000));
+        let stamp = |millis| Stamp::new(Millis(millis), 0, 1);
+        // The cluster's version, whether the lost write lists it, and which of the two is serial.
+        for (current, follows, is_serial, is_decided, needs_review) in [
+            (999_000, false, true, true, true),
+            (999_000, false, false, true, true),
+            (999_000, true, true, true, false),
+            (999_000, false, false, false, false),
+            (500_000, false, true, true, false),
+        ] {
+            let (current, version) = (stamp(current), stamp(1_000_500));
+            let mut view = View::absent();
+            view.record = Record::plain(version, Content::value("old"), Millis::NONE).into();
+            view.ballot = if is_serial { version } else { Stamp::ZERO };
+            let ancestor = Ancestor {
+                op_id: current,
+                stamp: current,
+            };
+            view.record.lineage = Some(Vec::from_iter(follows.then_some(ancestor)));
+            let found = lost(
+                &key,
+                &[view],
+                (current, true, is_decided),
+                failed_at,
+                failed_at,
+            );
+            assert_eq!(
+                found[0].needs_review, needs_review,
+                "{current} {follows} {is_serial}"
+            );
+        }
+    }
 }

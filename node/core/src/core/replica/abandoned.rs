@@ -71,6 +71,11 @@ impl Reading<'_> {
             prefix: &scan.prefix,
             ..ScanRange::all(scan.keyspace, scan.first, scan.last)
         };
+        let want = if scan.want.lineage {
+            Want::ALL
+        } else {
+            Want::VALUE
+        };
         let (mut found, mut bytes) = (Vec::<(_, _, bool)>::new(), 0);
         let done = self.store.scan(
             range,
@@ -85,7 +90,7 @@ impl Reading<'_> {
                 let is_recent =
                     entry.register.stored_at >= since || entry.register.pending.is_some();
                 if is_recent {
-                    bytes += key.len() + 256 + frame_bytes(entry, Want::VALUE);
+                    bytes += key.len() + 256 + frame_bytes(entry, want);
                     if bytes > PAGE_BYTES && !found.is_empty() {
                         return false;
                     }
@@ -103,7 +108,7 @@ impl Reading<'_> {
                 key: &key,
             };
             let view = if is_recent {
-                self.look(at, Want::VALUE)?.0
+                self.look(at, want)?.0
             } else {
                 View::absent()
             };
