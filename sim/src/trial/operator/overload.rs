@@ -22,6 +22,13 @@ impl Operator {
         // With these, the usual load alone may be too much.
         let has_headroom = !(plan.is_tight || plan.has_megabytes || plan.is_crowded());
         let is_judged = has_headroom && random.chance(0.6) && Box::pin(self.await_calm()).await;
+        // Its connections may all be to former members. The flood would then arrive seconds late.
+        if let Some(flooder) = &self.flooder
+            && is_judged
+        {
+            flooder.refresh_topology().await.ok();
+            self.read_at(1, TICK, TICK).await.join_all().await;
+        }
         self.say("overloads the cluster");
         net.limit_throughput(THROUGHPUT);
         let flood = self.read_at(9, TICK, FLOOD).await;

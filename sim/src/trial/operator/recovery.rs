@@ -12,7 +12,7 @@ use dunlin_node_core::admin::recovery::{Damage, Progress, Undecided};
 use dunlin_node_core::admin::region_loss::RegionLoss;
 use dunlin_node_core::admin::{AdminError, Statuses, recovery};
 use dunlin_protocol::message::ReplyBody;
-use dunlin_protocol::phrase::{AWAITS_COPIES, STOP_NODE, STRANGERS};
+use dunlin_protocol::phrase::{STOP_NODE, STRANGERS, awaits_rollback};
 use dunlin_protocol::{
     Holder, KeyspaceId, Member, NodeId, PartitionId, Replicas, Serial, Stamp, Tick, Version,
 };
@@ -353,14 +353,15 @@ impl Operator {
 
     /// Whether a member is lost, and `status` says that a node waits for it after a rollback.
     fn awaits_lost_copy(&self) -> bool {
-        if !(self.journal.topology().members.iter()).any(|it| self.is_lost(it.id)) {
-            return false;
-        }
+        (self.journal.topology().members.iter()).any(|it| self.is_lost(it.id))
+            && self.any_reason(awaits_rollback)
+    }
+
+    /// Whether the reason in some member's status matches.
+    pub(super) fn any_reason(&self, matches: impl Fn(&str) -> bool) -> bool {
         let status = |node| self.world().machine(node).probe()?.status();
         let mut statuses = self.world().members().into_iter().filter_map(status);
-        statuses.any(
-            |it| matches!(it, ReplyBody::Status { reason, .. } if reason.contains(AWAITS_COPIES)),
-        )
+        statuses.any(|it| matches!(it, ReplyBody::Status { reason, .. } if matches(&reason)))
     }
 
     /// Does what `status` advises once the faults have ended, but only where the manual says that

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use dunlin_client::{Client, Setting};
 use dunlin_node_core::admin::{Statuses, drain};
+use dunlin_protocol::phrase::AWAITS_SYNC;
 use dunlin_protocol::{NodeId, Status, Version};
 use tokio::time::timeout;
 
@@ -96,6 +97,11 @@ impl Operator {
         };
         let within = REPLACED_WITHIN + crate::trial::users::inserts::time_to_copy(journal);
         let left = timeout(within, departure).await;
-        left.map_err(|_| "its replacement does not end".into())
+        // It waits for a node that fell sick right after a rollback (docs/protocol.md 2.4).
+        let awaited = format!("{AWAITS_SYNC} node {node}:");
+        if left.is_err() && !self.any_reason(|it| it.contains(&awaited)) {
+            return Err("its replacement does not end".into());
+        }
+        Ok(())
     }
 }
