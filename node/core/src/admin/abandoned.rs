@@ -312,11 +312,11 @@ fn lost(
     let may_be_collected = current.is_zero() && now.since(failed_at) > times.grace / 2;
     let is_unclear = records.len() > 1 || current.wall() >= failed_at || may_be_collected;
     let is_serial = views.iter().any(View::is_serial);
-    // A version can be as old as its operation's id, so it may still be from after the failover.
-    // Between plain writes, the higher stamp wins anyway.
-    let may_be_later = (is_serial || is_decided)
-        && !current.is_zero()
-        && current.wall() + times.op_lifetime + times.max_clock_skew >= failed_at;
+    // An older version may still be from after the failover: a proposer's clock may be behind, and
+    // a plain write is as old as its id. Between plain writes, the higher stamp wins anyway.
+    let lag = times.max_clock_skew + times.op_lifetime * u32::from(!is_decided);
+    let may_be_later =
+        (is_serial || is_decided) && !current.is_zero() && current.wall() + lag >= failed_at;
     let write = |it: &&RecordView| {
         let follows = it.lineage.iter().flatten().any(|it| it.stamp == current);
         let needs_review = is_unclear || current > it.head.version || may_be_later && !follows;
@@ -362,7 +362,9 @@ mod tests {
             (999_000, false, false, true, true),
             (999_000, true, true, true, false),
             (999_000, false, false, false, false),
-            (500_000, false, true, true, false),
+            (980_000, false, true, true, false),
+            (980_000, false, true, false, true),
+            (500_000, false, true, false, false),
         ] {
             let (current, version) = (stamp(current), stamp(1_000_500));
             let mut view = View::absent();
