@@ -158,11 +158,13 @@ impl Case<'_> {
     /// that some replica did not know. If one replica stored the write and the others a later one,
     /// nobody can tell whether the write was ever visible. So `OUTCOME_UNKNOWN` is right.
     fn met_a_turn(self, write: &OpRecord) -> bool {
+        // After a rename, the library itself asks for the outcome of a write in doubt.
+        let has_queried = |it: &OpRecord| it.outcome.message.contains("query of its outcome ended");
         let may_turn = |it: &OpRecord| {
             it.asked
                 .as_ref()
                 .is_some_and(|it| it.since < write.returned)
-                || it.is_serial() && it.invoked < write.returned
+                || (it.is_serial() || has_queried(it)) && it.invoked < write.returned
         };
         let is_over = |returned: Tick, status| {
             let since = returned..write.returned;

@@ -115,6 +115,19 @@ fn a_copy_is_applied_anew_only_after_a_loss_of_the_first() {
 }
 
 #[test]
+fn only_an_earlier_query_of_the_library_explains_an_unknown_outcome() {
+    let failed = "the query of its outcome ended with READ_TIMEOUT";
+    for (why, time, is_legal) in [(failed, 1, true), (failed, 9, false), ("", 1, false)] {
+        let (mut doubted, mut unknown) = (put(time, Level::Quorum), put(5, Level::Quorum));
+        (doubted.outcome, doubted.must_succeed) = (Outcome::because(Status::Timeout, why), false);
+        (unknown.outcome, unknown.must_succeed) = (Outcome::of(Status::OutcomeUnknown), true);
+        let found = Findings::of(&facts(vec![doubted, unknown])).violations;
+        let is_caught = found.iter().any(|it| Succeeds.is_broken_in(&it.what));
+        assert_eq!(is_caught, !is_legal, "{why} {time}");
+    }
+}
+
+#[test]
 fn a_session_keeps_what_a_failed_condition_has_seen() {
     for (session, broken) in [(1, Some(SessionsHold)), (2, None)] {
         let mut failed = write(5, Level::Serial, vec![Condition::Present], value(5, 0));
