@@ -158,8 +158,14 @@ impl Case<'_> {
     /// that some replica did not know. If one replica stored the write and the others a later one,
     /// nobody can tell whether the write was ever visible. So `OUTCOME_UNKNOWN` is right.
     fn met_a_turn(self, write: &OpRecord) -> bool {
-        // After a rename, the library itself asks for the outcome of a write in doubt.
-        let has_queried = |it: &OpRecord| it.outcome.message.contains("query of its outcome ended");
+        // After a rename, the library itself asks for the outcome of a write in doubt. P4 also
+        // needs a write with a higher id.
+        let is_overtaken = self.key.ops.iter().any(|it| {
+            it.may_have_written() && it.op_id > write.op_id && it.invoked < write.returned
+        });
+        let has_queried = |it: &OpRecord| {
+            is_overtaken && it.outcome.message.contains("query of its outcome ended")
+        };
         let may_turn = |it: &OpRecord| {
             it.asked
                 .as_ref()

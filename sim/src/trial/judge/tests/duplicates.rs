@@ -117,13 +117,20 @@ fn a_copy_is_applied_anew_only_after_a_loss_of_the_first() {
 #[test]
 fn only_an_earlier_query_of_the_library_explains_an_unknown_outcome() {
     let failed = "the query of its outcome ended with READ_TIMEOUT";
-    for (why, time, is_legal) in [(failed, 1, true), (failed, 9, false), ("", 1, false)] {
+    for (why, time, rival, is_legal) in [
+        (failed, 1, 6, true),
+        (failed, 1, 4, false),
+        (failed, 9, 6, false),
+        ("", 1, 6, false),
+    ] {
         let (mut doubted, mut unknown) = (put(time, Level::Quorum), put(5, Level::Quorum));
         (doubted.outcome, doubted.must_succeed) = (Outcome::because(Status::Timeout, why), false);
         (unknown.outcome, unknown.must_succeed) = (Outcome::of(Status::OutcomeUnknown), true);
-        let found = Findings::of(&facts(vec![doubted, unknown])).violations;
+        unknown.op_id = version(5);
+        let other = put_with_id(4, rival, Level::Quorum, "");
+        let found = Findings::of(&facts(vec![doubted, other, unknown])).violations;
         let is_caught = found.iter().any(|it| Succeeds.is_broken_in(&it.what));
-        assert_eq!(is_caught, !is_legal, "{why} {time}");
+        assert_eq!(is_caught, !is_legal, "{why} {time} {rival}");
     }
 }
 
