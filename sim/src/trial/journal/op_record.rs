@@ -28,6 +28,8 @@ pub(in crate::trial) struct OpRecord {
     pub(in crate::trial) op_id: OpId,
     /// Whether the user chose the id.
     pub(in crate::trial) has_own_id: bool,
+    /// The error that the user added to the time of a write id, in milliseconds.
+    pub(in crate::trial) id_error: i64,
     pub(in crate::trial) invoked: Tick,
     pub(in crate::trial) returned: Tick,
     /// When the first copy of a write succeeded, if another one was still to come.
@@ -74,6 +76,7 @@ impl OpRecord {
             intent,
             op_id: OpId::ZERO,
             has_own_id: false,
+            id_error: 0,
             invoked,
             returned,
             first_success: None,

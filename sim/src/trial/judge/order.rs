@@ -95,7 +95,13 @@ impl Case<'_> {
     fn cannot_order(self, earlier: &OpRecord, later: &OpRecord) -> bool {
         let began = (EPOCH + later.invoked.since(Tick(0))).minus(MARGIN / 2);
         let began = began.0.saturating_add_signed(self.facts.right_clocks.0);
-        let is_slow = later.outcome.version.wall().0 < began;
+        let (first, second) = (
+            earlier.outcome.version.wall().0,
+            later.outcome.version.wall().0,
+        );
+        // If the cluster's time is ahead, an id can be behind that although it is after `began`.
+        let is_slow = second < began
+            || later.id_error < 0 && second.saturating_sub_signed(later.id_error) > first;
         let wrong = self.facts.wrong_clocks.iter().filter(|(_, time)| {
             time.start <= earlier.returned && earlier.invoked <= time.end + SAMPLES_LAST
         });

@@ -353,6 +353,7 @@ impl User {
                 session: Some(self.session),
                 op_id: op_id.max(own_id),
                 has_own_id: has_own_id || resend.is_some(),
+                id_error: resend.map_or(0, |_| error),
                 first_success,
                 attempts,
                 // Stamps run ahead of the time by some nanoseconds.

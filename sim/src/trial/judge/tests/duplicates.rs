@@ -69,6 +69,23 @@ fn only_a_slow_write_that_says_so_may_lose_to_an_earlier_one() {
 }
 
 #[test]
+fn an_id_error_excuses_a_superseded_write_only_if_it_explains_the_order() {
+    let told = dunlin_protocol::phrase::SUPERSEDED;
+    for (id_error, message, broken) in [
+        (-3_000, told, None),
+        (-3_000, "", Some(LaterWins)),
+        (-400, told, Some(LaterWins)),
+    ] {
+        let later = OpRecord {
+            id_error,
+            ..put_with_id(7, 9, Level::Quorum, message)
+        };
+        let ops = vec![put_with_id(5, 10, Level::Quorum, ""), later];
+        check(&facts(ops), broken);
+    }
+}
+
+#[test]
 fn only_half_of_the_clocks_excuse_a_future_write_below_a_quorum() {
     for (fewest_clocks, broken) in [(3, Some(LaterWins)), (2, None)] {
         let ops = vec![put_with_id(5, 600, Level::One, ""), put(7, Level::Quorum)];
