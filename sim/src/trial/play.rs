@@ -5,11 +5,12 @@ use std::pin::Pin;
 use std::rc::Rc;
 use std::time::Duration;
 
-use dunlin_protocol::{Tick, Version};
+use dunlin_protocol::{Millis, Tick, Version};
 use tokio::task::{JoinHandle, spawn_local};
 use tokio::time::timeout;
 
 use super::invariant::Invariant;
+use super::journal::op_record::OpRecord;
 use super::journal::{CHUNK_LEN, Journal};
 use super::operator::Operator;
 use super::part::{Part, Parts};
@@ -344,6 +345,15 @@ impl Cast {
         let mut left = tombstones::await_collection(&journal.net, &ids, grace, is_misled).await;
         if left.is_none() && journal.plan.is_long {
             let mut keys = journal.facts.borrow().keys.clone();
+            // A last write that was superseded (C4) may have left a permanent value.
+            keys.retain(|key| {
+                let last = key.ops.iter().rfind(|it| it.written().is_some());
+                let has_value = |it: &OpRecord| {
+                    let mut seen = journal.observations(it.intent.key).into_iter();
+                    it.outcome.is_superseded() && seen.any(|it| it.head.is_live(Millis::MAX))
+                };
+                !last.is_some_and(has_value)
+            });
             // An upload names its key for as long as its chunks stay (docs/protocol.md 2.9).
             keys.retain(|key| {
                 key.ops
