@@ -1,10 +1,12 @@
 //! What a cluster must reach after its faults: health, and replicas that are in sync.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
-use dunlin_client::{Client, Difference};
+use dunlin_client::Client;
 use dunlin_node_core::admin::chunks;
 use dunlin_protocol::{NodeId, RecordHead, Tick};
+use dunlin_storage::{ScanRange, Visited};
 
 use super::invariant::Invariant;
 use super::journal::observation::Observation;
@@ -74,11 +76,7 @@ pub(super) async fn verify(journal: &Journal, client: &Client, space: usize) {
     let keys = journal.keys_in(space, b"key-");
     // With low limits, a replica keeps shedding some of the inserts.
     let later = journal.plan.is_tight.then_some(later_keys(journal));
-    let is_later = |it: &Difference| {
-        later
-            .iter()
-            .any(|range| range.contains(&it.key.as_bytes().to_vec()))
-    };
+    let is_later = |key: &[u8]| later.iter().any(|range| range.contains(&key.to_vec()));
     let attempt = async || -> Result<Vec<usize>> {
         // An acknowledged serial write may exist only as pending proposals, not yet as records.
         let mut decided = keys.clone();
@@ -93,8 +91,11 @@ pub(super) async fn verify(journal: &Journal, client: &Client, space: usize) {
             .await?;
         let missing = chunks::missing(client, &found.keyspaces, RETRY * 10).await?;
         let complaints = complaints(journal.net.world());
-        let shed = found.differences.iter().filter(|it| is_later(it)).count();
-        if found.difference_count == shed as u64 && missing.is_empty() && complaints.is_empty() {
+        // It names only the first differences, so the engines must show what the others are.
+        let is_shed = (found.differences.iter()).all(|it| is_later(it.key.as_bytes()))
+            && (found.difference_count == found.differences.len() as u64
+                || engines_agree(journal, space, is_later));
+        if is_shed && missing.is_empty() && complaints.is_empty() {
             Ok(decided)
         } else {
             Err(format!(
@@ -108,6 +109,32 @@ pub(super) async fn verify(journal: &Journal, client: &Client, space: usize) {
         look(journal, key, true);
         check_disks(journal, key);
     }
+}
+
+/// Returns whether the replicas hold the same stamps of all keys in a keyspace that are not exempt.
+fn engines_agree(journal: &Journal, space: usize, is_exempt: impl Fn(&[u8]) -> bool) -> bool {
+    let (topology, keyspace) = (journal.topology(), journal.ids.borrow()[space]);
+    let stamps = |node: NodeId, partition| {
+        let probe = journal.net.world().machine(node.0 as usize).probe()?;
+        let range = ScanRange::all(probe.stored(keyspace, partition)?, partition, partition);
+        let mut stamps = BTreeMap::new();
+        let mut note = |visited: &Visited<'_>| {
+            let stamp = visited.entry.register.head().stamp;
+            if !stamp.is_zero() && !is_exempt(visited.key) {
+                stamps.insert(visited.key.to_vec(), stamp);
+            }
+            true
+        };
+        let engine = probe.engine()?;
+        engine.scan_with(range, usize::MAX, &mut note).ok()?;
+        Some(stamps)
+    };
+    topology.partitioning.all().all(|partition| {
+        let voters = topology.replicas(keyspace, partition).into_iter();
+        let voters = voters.flat_map(|it| it.voters());
+        let held = Vec::from_iter(voters.map(|it| stamps(it.node, partition)));
+        held.iter().all(|it| it.is_some() && *it == held[0])
+    })
 }
 
 /// Checks that each replica can read the record of a key, and all its chunks.
