@@ -1,11 +1,11 @@
 //! Looks into the machines during a run, which repairs nothing, and gathers the facts at its end.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::ops::Range;
 use std::rc::Rc;
 use std::time::Duration;
 
-use dunlin_protocol::{Millis, OpId, Status, Tick, Times};
+use dunlin_protocol::{OpId, Status, Tick, Times};
 
 use super::invariant::Invariant;
 use super::journal::Journal;
@@ -29,7 +29,6 @@ const IMPOSED: u64 = 1 << 16;
 /// Looks at the clocks, and at one key after another. Never returns.
 pub(super) async fn observe(journal: Rc<Journal>) {
     let (mut keys, mut busy_at) = ((0..journal.plan.keys.len()).cycle(), journal.now());
-    let mut right_at = BTreeMap::new();
     loop {
         let (before, seldom) = (journal.now(), journal.plan.grace / LOOKS_IN_GRACE);
         if journal.is_busy.get() {
@@ -37,7 +36,7 @@ pub(super) async fn observe(journal: Rc<Journal>) {
         }
         let idle = journal.rest_left().max(before.since(busy_at) / 100);
         journal.net.sleep(idle.min(seldom).max(LOOKS.0)).await;
-        look_at_clocks(&journal, before, &mut right_at);
+        look_at_clocks(&journal, before);
         keys.by_ref()
             .take(LOOKS.1)
             .for_each(|key| look(&journal, key, false));
@@ -55,9 +54,8 @@ pub(super) fn look(journal: &Journal, key: usize, is_verified: bool) {
 }
 
 /// Notes how wrong the cluster's time is. It may exceed `max_clock_skew` only as docs/clocks.md
-/// says. `right_at` has the last time at which each node's clock was confirmed and right, and its
-/// disk could store it.
-fn look_at_clocks(journal: &Journal, since: Tick, right_at: &mut BTreeMap<usize, Millis>) {
+/// says.
+fn look_at_clocks(journal: &Journal, since: Tick) {
     let (world, mut facts) = (journal.net.world(), journal.facts.borrow_mut());
     let (now, skew) = (
         EPOCH + journal.net.elapsed(),
@@ -83,8 +81,8 @@ fn look_at_clocks(journal: &Journal, since: Tick, right_at: &mut BTreeMap<usize,
                 .sum::<Duration>()
         };
         // A region that restarts alone resumes from that time, and extends TTLs by the rest.
-        let (machine, last) = (world.machine(node), right_at.entry(node).or_insert(EPOCH));
-        let is_held = !machine.is_confirmed() && *last <= time + skew;
+        let (machine, last) = (world.machine(node), facts.right_at.get(&node).copied());
+        let is_held = !machine.is_confirmed() && last.unwrap_or(EPOCH) <= time + skew;
         if lead <= skew && (lag <= skew || is_held || lag <= skew + frozen()) {
             let mut late = lag;
             if !machine.is_confirmed() {
@@ -96,7 +94,7 @@ fn look_at_clocks(journal: &Journal, since: Tick, right_at: &mut BTreeMap<usize,
                     held_back
                 };
             } else if !has_hung_disk(world, node) {
-                *last = time;
+                facts.right_at.insert(node, time);
             }
             (facts.lead, facts.lag) = (facts.lead.max(lead), facts.lag.max(late));
             continue;

@@ -1,10 +1,10 @@
 //! `Facts`: what was observed in a run. The judges see nothing else.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::time::Duration;
 
-use dunlin_protocol::{RecordHead, Replicas, Stamp, Tick};
+use dunlin_protocol::{Millis, RecordHead, Replicas, Stamp, Tick};
 
 use super::observation::Observation;
 use super::op_record::OpRecord;
@@ -32,6 +32,9 @@ pub(in crate::trial) struct Facts {
     /// The earliest time that a node has gone by since. It precedes `misled_at` if the nodes were
     /// down, and have booted with clocks behind.
     pub(in crate::trial) misled_to: Option<Tick>,
+    /// The last time at which each node's clock was confirmed and right, and its disk could store
+    /// it. A rollback takes this back with the disks.
+    pub(in crate::trial) right_at: BTreeMap<usize, Millis>,
     /// The errors of the slowest and of the fastest clock without a fault, in milliseconds.
     pub(in crate::trial) right_clocks: (i64, i64),
     /// Which machines had a wrong clock, and when.

@@ -16,7 +16,7 @@ impl Operator {
         let (journal, net) = (&self.journal, &self.journal.net);
         let (members, taken) = (self.world().members(), journal.stamp());
         let snapshots = Vec::from_iter(members.iter().map(|it| net.files(*it)));
-        let topology = journal.topology();
+        let (topology, right_at) = (journal.topology(), journal.facts.borrow().right_at.clone());
         let is_unrecorded = members
             .iter()
             .any(|it| self.world().machine(*it).program() < Version::WITNESSES);
@@ -56,6 +56,7 @@ impl Operator {
             .keys
             .iter_mut()
             .for_each(|it| it.losses.push(loss.clone()));
+        facts.right_at = right_at;
         facts.resumptions.push(time.end);
         facts.upheavals.push(time);
         true
