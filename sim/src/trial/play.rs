@@ -16,7 +16,9 @@ use super::operator::Operator;
 use super::part::{Part, Parts};
 use super::plan::keys::Usage;
 use super::plan::troubles::{Scope, Trouble};
-use super::settling::{await_equality, await_health, check_disks, verify, what_is_left};
+use super::settling::{
+    await_equality, await_health, check_disks, restored_keys, verify, what_is_left,
+};
 #[cfg(feature = "backups")]
 use super::users::backups::Backups;
 use super::users::inserts::{insert, time_to_copy};
@@ -165,7 +167,18 @@ impl Cast {
         // and transfers get only their guaranteed third of the rate.
         let shares = if self.journal.plan.is_tight { 3 } else { 1 };
         let allowed = time_to_copy(&self.journal) * shares;
+        let mut restored = restored_keys(&self.journal);
         let mut ended = timeout(STEP_WITHIN + allowed, &mut step).await.ok();
+        // Low limits let a distant restore write only a few keys a second.
+        while ended.is_none() && self.journal.plan.is_tight {
+            let before = std::mem::replace(&mut restored, restored_keys(&self.journal));
+            self.journal
+                .remark(|| format!("restores have written {restored} keys"));
+            if restored < before + STEP_WITHIN.as_secs() {
+                break;
+            }
+            ended = timeout(STEP_WITHIN, &mut step).await.ok();
+        }
         // A move that a later command began also has to copy the keys inserted until then.
         let more = (self.journal.copy_time.get() * shares).saturating_sub(allowed);
         if ended.is_none() && !more.is_zero() {

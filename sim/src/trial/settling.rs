@@ -1,6 +1,7 @@
 //! What a cluster must reach after its faults: health, and replicas that are in sync.
 
 use std::collections::BTreeMap;
+use std::rc::Rc;
 use std::time::Duration;
 
 use dunlin_client::Client;
@@ -14,6 +15,7 @@ use super::journal::{Journal, RETRY};
 use super::observer::look;
 use super::users::inserts::{later_keys, time_to_copy};
 use crate::cluster::Result;
+use crate::machine::Machine;
 use crate::machine::facts::Collected;
 use crate::machine::member::Role;
 use crate::world::World;
@@ -56,6 +58,23 @@ pub(super) fn what_is_left(journal: &Journal) -> String {
         "{complaints:?}; epoch {} has the members {members:?}, and moves {moving:?}",
         topology.epoch
     )
+}
+
+/// Returns the number of keys in the keyspaces of unfinished restores, at the fullest node.
+pub(super) fn restored_keys(journal: &Journal) -> u64 {
+    let topology = journal.topology();
+    let keys = |machine: &Rc<Machine>| {
+        let probe = machine.probe()?;
+        let sizes = probe.engine()?.sizes_of(|partition, stored| {
+            let mut keyspaces = topology.live_keyspaces();
+            keyspaces.any(|it| {
+                it.name.starts_with("restoring") && probe.stored(it.id, partition) == Some(stored)
+            })
+        });
+        Some(sizes.values().map(|it| it.keys).sum())
+    };
+    let machines = journal.net.world().machines.iter();
+    machines.filter_map(keys).max().unwrap_or(0)
 }
 
 /// Waits until `status` says that all is well, after the scrubbers have read all data.
