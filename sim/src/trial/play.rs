@@ -5,7 +5,7 @@ use std::pin::Pin;
 use std::rc::Rc;
 use std::time::Duration;
 
-use dunlin_protocol::{Millis, Tick, Version};
+use dunlin_protocol::{Millis, RecordHead, Tick, Version};
 use tokio::task::{JoinHandle, spawn_local};
 use tokio::time::timeout;
 
@@ -170,7 +170,7 @@ impl Cast {
         let mut restored = restored_keys(&self.journal);
         let mut ended = timeout(STEP_WITHIN + allowed, &mut step).await.ok();
         // Low limits let a distant restore write only a few keys a second.
-        while ended.is_none() && self.journal.plan.is_tight {
+        while ended.is_none() && self.journal.plan.is_tight && what.contains("restore") {
             let before = std::mem::replace(&mut restored, restored_keys(&self.journal));
             self.journal
                 .remark(|| format!("restores have written {restored} keys"));
@@ -326,7 +326,7 @@ impl Cast {
         self.tenant.iter().for_each(|it| it.audit());
         #[cfg(feature = "backups")]
         if let Some(backups) = &self.backups {
-            self.expect("the last backup", Box::pin(backups.audit()))
+            self.expect("the last backup or its restore", Box::pin(backups.audit()))
                 .await?;
             let what = "the restore of an earlier backup";
             while self.expect(what, Box::pin(backups.audit_kept())).await? {}
@@ -363,7 +363,10 @@ impl Cast {
                 let last = key.ops.iter().rfind(|it| it.written().is_some());
                 let has_value = |it: &OpRecord| {
                     let mut seen = journal.observations(it.intent.key).into_iter();
-                    it.outcome.is_superseded() && seen.any(|it| it.head.is_live(Millis::MAX))
+                    let wins = |head: RecordHead| {
+                        head.stamp > it.outcome.version && head.is_live(Millis::MAX)
+                    };
+                    it.outcome.is_superseded() && seen.any(|it| wins(it.head))
                 };
                 !last.is_some_and(has_value)
             });

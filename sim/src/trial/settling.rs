@@ -113,7 +113,7 @@ pub(super) async fn verify(journal: &Journal, client: &Client, space: usize) {
         // It names only the first differences, so the engines must show what the others are.
         let is_shed = (found.differences.iter()).all(|it| is_later(it.key.as_bytes()))
             && (found.difference_count == found.differences.len() as u64
-                || engines_agree(journal, space, is_later));
+                || !found.differences.is_empty() && engines_agree(journal, space, is_later));
         if is_shed && missing.is_empty() && complaints.is_empty() {
             Ok(decided)
         } else {
@@ -130,7 +130,7 @@ pub(super) async fn verify(journal: &Journal, client: &Client, space: usize) {
     }
 }
 
-/// Returns whether the replicas hold the same stamps of all keys in a keyspace that are not exempt.
+/// Returns whether the replicas hold the same record of each key that is not exempt.
 fn engines_agree(journal: &Journal, space: usize, is_exempt: impl Fn(&[u8]) -> bool) -> bool {
     let (topology, keyspace) = (journal.topology(), journal.ids.borrow()[space]);
     let stamps = |node: NodeId, partition| {
@@ -138,9 +138,10 @@ fn engines_agree(journal: &Journal, space: usize, is_exempt: impl Fn(&[u8]) -> b
         let range = ScanRange::all(probe.stored(keyspace, partition)?, partition, partition);
         let mut stamps = BTreeMap::new();
         let mut note = |visited: &Visited<'_>| {
-            let stamp = visited.entry.register.head().stamp;
+            let register = visited.entry.register;
+            let stamp = register.head().stamp;
             if !stamp.is_zero() && !is_exempt(visited.key) {
-                stamps.insert(visited.key.to_vec(), stamp);
+                stamps.insert(visited.key.to_vec(), (register.ballot, stamp));
             }
             true
         };

@@ -101,7 +101,9 @@ impl Case<'_> {
         );
         // If the cluster's time is ahead, an id can be behind that although it is after `began`.
         let is_slow = second < began
-            || later.id_error < 0 && second.saturating_sub_signed(later.id_error) > first;
+            || later.id_error < 0
+                && later.outcome.version == later.op_id
+                && second.saturating_sub_signed(later.id_error) > first;
         let wrong = self.facts.wrong_clocks.iter().filter(|(_, time)| {
             time.start <= earlier.returned && earlier.invoked <= time.end + SAMPLES_LAST
         });

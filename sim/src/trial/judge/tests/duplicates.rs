@@ -71,13 +71,15 @@ fn only_a_slow_write_that_says_so_may_lose_to_an_earlier_one() {
 #[test]
 fn an_id_error_excuses_a_superseded_write_only_if_it_explains_the_order() {
     let told = dunlin_protocol::phrase::SUPERSEDED;
-    for (id_error, message, broken) in [
-        (-3_000, told, None),
-        (-3_000, "", Some(LaterWins)),
-        (-400, told, Some(LaterWins)),
+    for (id_error, id, message, broken) in [
+        (-3_000, 9, told, None),
+        (-3_000, 9, "", Some(LaterWins)),
+        (-3_000, 8, told, Some(LaterWins)),
+        (-400, 9, told, Some(LaterWins)),
     ] {
         let later = OpRecord {
             id_error,
+            op_id: version(id),
             ..put_with_id(7, 9, Level::Quorum, message)
         };
         let ops = vec![put_with_id(5, 10, Level::Quorum, ""), later];
